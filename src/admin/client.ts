@@ -64,7 +64,7 @@ export function createAdminClient(options: AdminClientOptions): AdminClient {
   return Object.fromEntries(functions) as AdminClient;
 }
 
-/** The messages of an export that is done, one JSON object a line. @throws as a call does. */
+/** An export that is done, one JSON object a line. @throws as a call does, also midway. */
 export async function downloadExport(
   options: AdminClientOptions,
   task: string,
@@ -73,14 +73,20 @@ export async function downloadExport(
   const send = options.fetch ?? fetch;
   const headers: Record<string, string> = {};
   if (options.key !== undefined) headers.authorization = `Bearer ${options.key}`;
-  let response: FetchResponse;
-  try {
-    response = await send(url, { headers, redirect: "error" });
-    if (response.ok && response.body !== null) return response.body;
-  } catch (error) {
+  const failed = (error: unknown): never => {
     throw adminErrors.callFailed({ url: options.url, reason: reasonOf(toError(error)) }, error);
+  };
+  const response = await send(url, { headers, redirect: "error" }).catch(failed);
+  if (response.ok && response.body !== null) return chunksOf(response.body, failed);
+  throw problemError(parsed(await response.text().catch(failed)), response.status, options.url);
+}
+
+async function* chunksOf(body: AsyncIterable<Uint8Array>, failed: (error: unknown) => never) {
+  try {
+    yield* body;
+  } catch (error) {
+    failed(error);
   }
-  throw problemError(parsed(await response.text()), response.status, options.url);
 }
 
 async function request(

@@ -3,6 +3,7 @@
 //
 // Bounded: a page in memory; the file, by the room on its volume, of which a share is left to the node.
 
+import { isUtf8 } from "node:buffer";
 import { type Clock, type Disk, type DiskFile, syncFully, writeFully } from "../base/index.ts";
 import { framePayload, frameProperties } from "../mqtt/index.ts";
 import type { Ttv } from "../store/index.ts";
@@ -40,7 +41,8 @@ export type ExportRun = {
 type Components = { readonly store: ExportStore; readonly clock: Clock; readonly disk: Disk };
 
 const pageMax = 1000;
-const pageBytesMax = 32 * 1024 * 1024;
+/** As stored: a byte may become six in JSON. */
+const pageBytesMax = 8 * 1024 * 1024;
 /** Unsynced bytes that a restart may have to write again. */
 const syncBytes = 4 * 1024 * 1024;
 /** Left free for the node itself. */
@@ -110,9 +112,9 @@ async function writePages(
       after,
       countMax: pageMax,
       bytesMax: pageBytesMax,
-      show: (ttv) => `${JSON.stringify(lineOf(ttv))}\n`,
+      show: (ttv) => Buffer.from(`${JSON.stringify(lineOf(ttv))}\n`),
     });
-    const text = Buffer.from(page.messages.join(""));
+    const text = Buffer.concat(page.messages);
     if (text.length > 0) {
       await checkRoom(disk, path, text.length);
       await writeFully(file, text, bytes);
@@ -164,10 +166,8 @@ function lineOf(ttv: Ttv): Readonly<Record<string, unknown>> {
   };
 }
 
-function payloadOf(payload: Uint8Array): { payload: string } | { payloadBase64: string } {
-  const bytes = Buffer.from(payload);
-  const text = bytes.toString("utf8");
-  return Buffer.from(text).equals(bytes)
-    ? { payload: text }
+function payloadOf(bytes: Buffer): { payload: string } | { payloadBase64: string } {
+  return isUtf8(bytes)
+    ? { payload: bytes.toString("utf8") }
     : { payloadBase64: bytes.toString("base64") };
 }

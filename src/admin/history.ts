@@ -1,10 +1,10 @@
 // Stored messages by filter and time: a reader of each shard from the first time on, merged in the
-// order of (time, shard). A page ends at a limit, at the last time, or where a shard's share was cut
-// for its size; what is behind the last item of a page is never skipped, and what is gone from
-// its stretch of time is told with it (docs/decisions/147-gaps-of-history.md).
+// order of (time, shard). A page ends at a limit, at the last time, or at what was stored when it
+// began; what is behind the last item of a page is never skipped, and what is gone from its stretch of
+// time is told with it (docs/decisions/147-gaps-of-history.md).
 //
-// Bounded: items and bytes of a page, of which each shard may read its part, and time; one message is
-// always taken, whatever its size. A reader that is slow ends the query with what is certain so far.
+// Bounded: items and bytes of a page, over all shards, and time; one message is always taken, whatever
+// its size. A reader that is slow ends the query with what is certain so far.
 
 import { type Clock, sleep } from "../base/index.ts";
 import {
@@ -13,10 +13,11 @@ import {
   type MissedReport,
   type ShardNumber,
   type Store,
+  type Ttv,
 } from "../store/index.ts";
 import { adminErrors } from "./errors.ts";
 
-export type HistoryStore = Pick<Store, "subscribe" | "tail" | "logShards">;
+export type HistoryStore = Pick<Store, "subscribe" | "tail" | "logShards" | "allApplied">;
 
 /** The last message of the page before. */
 export type HistoryPosition = {
@@ -40,7 +41,7 @@ export type HistoryQuery<T> = {
   readonly bytesMax: number;
   /** What is not is passed over, and counts for nothing. Default: all is. */
   readonly isShown?: (topic: string) => boolean;
-  readonly show: (ttv: DeliverableTtv) => T;
+  readonly show: (ttv: Ttv) => T;
 };
 
 export type HistoryPage<T> = {
@@ -51,15 +52,16 @@ export type HistoryPage<T> = {
   readonly missed: Missed | undefined;
 };
 
-type Found<T> = HistoryPosition & { readonly sizeBytes: number; readonly message: T };
-type Share<T> = {
-  readonly found: ReadonlyArray<Found<T>>;
-  /** All of this shard's matches up to here are in `found`. */
+type Found = HistoryPosition & { readonly ttv: Ttv };
+type Share = {
+  /** All of this shard's matches up to here were offered to the page, or lie behind its end. */
   readonly throughUs: number;
   readonly gaps: readonly MissedReport[];
 };
 
 const waitMsMax = 10_000;
+/** A disk that stalls does not keep what is stored from being read. */
+const appliedMsMax = 1000;
 const lookMs = 5;
 /** Ends in a cursor besides one for each shard: some 6 KB of a URL. Others are told again. */
 const toldMax = 200;
@@ -77,26 +79,27 @@ export async function readHistory<T>(
   clock: Clock,
   query: HistoryQuery<T>,
 ): Promise<HistoryPage<T>> {
-  const reads = store.logShards.map((shard) => readShare(store, clock, query, shard));
-  const shares = await Promise.all(reads);
-  const throughUs = Math.min(query.toUs, ...shares.map((share) => share.throughUs));
-  const all = shares
-    .flatMap(({ found }) => found)
-    .filter(({ timeUs }) => timeUs <= throughUs)
-    .sort((a, b) => a.timeUs - b.timeUs || a.shard - b.shard);
-  const page = all.slice(0, countWithin(all, query));
+  const range = { ...query, toUs: Math.min(query.toUs, await settledUs(store, clock)) };
+  const earliest = new Earliest(query);
+  const shares = await Promise.all(
+    store.logShards.map((shard) => readShare({ store, clock, earliest }, range, shard)),
+  );
+  const throughUs = Math.min(range.toUs, ...shares.map((share) => share.throughUs));
+  const page = earliest.found.filter(({ timeUs }) => timeUs <= throughUs);
   const last = page.at(-1);
-  const isCut = all.length > page.length || throughUs < query.toUs;
-  const messages = page.map(({ message }) => message);
+  const isFull = earliest.endUs <= throughUs;
+  const messages = page.map(({ ttv }) => query.show(ttv));
   const before = query.after?.told ?? [];
   const isTold = (gap: MissedReport): boolean =>
     before.some(([shard, toUs]) => shard === gap.shard && toUs === gap.toUs);
   const gaps = shares
     .flatMap((share) => share.gaps)
     .filter((gap) => gap.fromUs < query.toUs && !isTold(gap));
-  if (!isCut) return { messages, next: undefined, missed: missedOf(gaps, query) };
+  if (!isFull && throughUs === range.toUs) {
+    return { messages, next: undefined, missed: missedOf(gaps, query) };
+  }
   const next =
-    last === undefined || all.length === page.length
+    last === undefined || !isFull
       ? { timeUs: throughUs, shard: Number.MAX_SAFE_INTEGER }
       : { timeUs: last.timeUs, shard: last.shard };
   const endOf = (shard: ShardNumber): number => startOf({ after: next, fromUs: 0 }, shard);
@@ -137,17 +140,65 @@ export function countHistory(
   return countTtvs(store, { filters, positions: start, toUs, isCounted });
 }
 
-/** How many of what was found are a page: one at least. */
-function countWithin(
-  all: ReadonlyArray<Found<unknown>>,
-  { countMax, bytesMax }: Pick<HistoryQuery<unknown>, "countMax" | "bytesMax">,
-): number {
-  let sizeBytes = 0;
-  const beyond = all.findIndex((found, index) => {
-    sizeBytes += found.sizeBytes;
-    return index > 0 && sizeBytes > bytesMax;
+/**
+ * A time up to which no shard will store anything more. Behind it a quiet one may yet apply what is
+ * earlier than the last of a busy one.
+ */
+async function settledUs(store: HistoryStore, clock: Clock): Promise<number> {
+  const lastUs = Math.max(0, ...store.tail().values());
+  const applied = store.allApplied?.();
+  if (applied === undefined) return lastUs;
+  await new Promise<void>((resolve) => {
+    const cancel = clock.schedule(appliedMsMax, resolve);
+    void applied.then(() => resolve()).then(cancel);
   });
-  return Math.min(countMax, beyond === -1 ? all.length : beyond);
+  return lastUs;
+}
+
+type Limits = Pick<HistoryQuery<unknown>, "countMax" | "bytesMax">;
+
+/** The earliest messages of all shards that make a page, one at least. */
+class Earliest {
+  readonly found: Found[] = [];
+  readonly #limits: Limits;
+  /** The first that has no room. */
+  #end: HistoryPosition | undefined;
+  #sizeBytes = 0;
+
+  constructor(limits: Limits) {
+    this.#limits = limits;
+  }
+
+  get endUs(): number {
+    return this.#end?.timeUs ?? Number.POSITIVE_INFINITY;
+  }
+
+  isBehind(position: HistoryPosition): boolean {
+    return this.#end !== undefined && !isBefore(position, this.#end);
+  }
+
+  add(position: HistoryPosition, ttv: Ttv): void {
+    const { found } = this;
+    const { countMax, bytesMax } = this.#limits;
+    const at = found.findLastIndex((other) => isBefore(other, position)) + 1;
+    found.splice(at, 0, { timeUs: position.timeUs, shard: position.shard, ttv: copyOf(ttv) });
+    this.#sizeBytes += ttv.frame.length;
+    while (found.length > 1 && (found.length > countMax || this.#sizeBytes > bytesMax)) {
+      const { timeUs, shard, ttv: left } = found.pop() as Found;
+      this.#sizeBytes -= left.frame.length;
+      this.#end = { timeUs, shard };
+    }
+  }
+}
+
+function isBefore(one: HistoryPosition, other: HistoryPosition): boolean {
+  return (one.timeUs - other.timeUs || one.shard - other.shard) < 0;
+}
+
+function copyOf(ttv: Ttv): Ttv {
+  const { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset } = ttv;
+  const frame = Buffer.from(ttv.frame);
+  return { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset, frame };
 }
 
 type Position = Pick<HistoryQuery<unknown>, "after" | "fromUs">;
@@ -158,34 +209,24 @@ function startOf({ after, fromUs }: Position, shard: ShardNumber): number {
   return shard <= after.shard ? after.timeUs : after.timeUs - 1;
 }
 
-async function readShare<T>(
-  store: HistoryStore,
-  clock: Clock,
-  query: HistoryQuery<T>,
+async function readShare(
+  { store, clock, earliest }: { store: HistoryStore; clock: Clock; earliest: Earliest },
+  query: HistoryQuery<unknown>,
   shard: ShardNumber,
-): Promise<Share<T>> {
+): Promise<Share> {
   const positions = store.tail();
   const startUs = startOf(query, shard);
-  const tailUs = positions.get(shard) ?? 0;
-  const found: Array<Found<T>> = [];
   const gaps: MissedReport[] = [];
-  const through = (throughUs: number): Share<T> => ({ found, gaps, throughUs });
-  if (startUs >= Math.min(tailUs, query.toUs)) return through(query.toUs);
+  const whole = { gaps, throughUs: query.toUs };
+  if (startUs >= Math.min(positions.get(shard) ?? 0, query.toUs)) return whole;
   positions.set(shard, startUs);
-  const shareBytesMax = query.bytesMax / store.logShards.length;
-  let shareBytes = 0;
-  // Set by the reader, which the compiler does not see through the loop below.
-  const at = { end: "open" as "open" | "passed" | "cut" };
+  let isPassed = false;
   const offer = (ttv: DeliverableTtv): boolean => {
     if (ttv.ref.shard !== shard) return true;
-    if (at.end !== "open") return false;
-    if (ttv.timeUs > query.toUs) at.end = "passed";
-    else if (found.length > query.countMax || shareBytes > shareBytesMax) at.end = "cut";
-    if (at.end !== "open") return false;
-    if (query.isShown?.(ttv.topic) === false) return true;
-    const sizeBytes = ttv.frame.length;
-    found.push({ shard, timeUs: ttv.timeUs, sizeBytes, message: query.show(ttv) });
-    shareBytes += sizeBytes;
+    const position = { timeUs: ttv.timeUs, shard };
+    isPassed ||= ttv.timeUs > query.toUs || earliest.isBehind(position);
+    if (isPassed) return false;
+    if (query.isShown?.(ttv.topic) !== false) earliest.add(position, ttv);
     return true;
   };
   const filter = { filter: query.filter, start: positions, context: undefined };
@@ -199,10 +240,8 @@ async function readShare<T>(
     // The reader tells what it has, not that it has no more: that is looked up.
     for (;;) {
       await sleep(clock, lookMs);
-      if (at.end === "passed") return through(query.toUs);
-      if (at.end === "cut") return through(found.at(-1)?.timeUs ?? startUs);
-      if (subscriber.atTail) return through(query.toUs);
-      if (clock.elapsedMs() > endMs) return through(subscriber.position(shard));
+      if (isPassed || subscriber.atTail) return whole;
+      if (clock.elapsedMs() > endMs) return { gaps, throughUs: subscriber.position(shard) };
     }
   } finally {
     subscriber.close();

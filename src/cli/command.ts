@@ -56,6 +56,8 @@ export type Io = {
   readonly clock: Clock;
   readonly fetch: AdminFetch;
   out(text: string | Uint8Array): void;
+  /** Resolves when all of `out` has left this process for its reader. Undefined: it has. */
+  flushed(): Promise<void> | undefined;
   /** From now on a reader of standard output that goes away ends nothing. */
   outliveReader(): void;
   /** The node of this process has begun to serve. */

@@ -30,6 +30,11 @@ const io: Io = {
   out: (text) => {
     process.stdout.write(text);
   },
+  flushed: () => {
+    if (process.stdout.writableLength === 0) return undefined;
+    // After an error nothing has left, and the process ends.
+    return new Promise((resolve) => process.stdout.write("", (error) => error ?? resolve()));
+  },
   outliveReader: () => {
     needsReader = false;
   },

@@ -54,8 +54,11 @@ export interface MqttClient {
   end(): Promise<void>;
 }
 
-/** False leaves the message unacknowledged: the reader is done. */
-export type OnMessage = (message: IncomingMessage) => boolean;
+/**
+ * False leaves the message unacknowledged: the reader is done. A promise: it and all before it are
+ * taken when that resolves, and nothing more is read from the network until then.
+ */
+export type OnMessage = (message: IncomingMessage) => boolean | Promise<void>;
 
 /** @throws CLI_CONNECT_FAILED, CLI_CONNECT_REFUSED. */
 export type ConnectClient = (options: ClientOptions, onMessage: OnMessage) => Promise<MqttClient>;

@@ -86,6 +86,9 @@ class SocketClient implements MqttClient {
   readonly #waiting: Task[] = [];
   readonly #underWay = new Map<number, Task>();
   readonly #requests = new Map<number, { readonly filters: readonly string[] } & Settle>();
+  /** Given to the reader and not taken yet, in order. */
+  readonly #untaken: PublishPacket[] = [];
+  #lastTaken: Promise<void> | undefined;
   #protocol: ClientConnection | undefined;
   #connection: ByteConnection | undefined;
   #connack: ConnackPacket | undefined;
@@ -164,6 +167,7 @@ class SocketClient implements MqttClient {
       this.#whenClosed = resolve;
     });
     this.#protocol?.disconnect();
+    this.#connection?.resume();
     this.#flush();
     this.#connection?.end();
     const cancel = this.#clock.schedule(endWaitMs, () => this.#connection?.destroy());
@@ -225,6 +229,7 @@ class SocketClient implements MqttClient {
   #tick(): void {
     this.#clock.schedule(tickMs, () => {
       if (this.#lost !== undefined || this.#isEnding) return;
+      if (this.#lastTaken !== undefined) this.#protocol?.excuseSilence();
       this.#protocol?.tick(this.#clock.elapsedMs());
       this.#tick();
     });
@@ -259,7 +264,25 @@ class SocketClient implements MqttClient {
   }
 
   #onPublish(packet: PublishPacket): void {
-    if (this.#onMessage(messageOf(packet))) this.#protocol?.acknowledge(packet);
+    const taken = this.#onMessage(messageOf(packet));
+    if (taken === false) return;
+    this.#untaken.push(packet);
+    if (taken === true) {
+      if (this.#lastTaken === undefined) this.#acknowledge();
+      return;
+    }
+    this.#lastTaken = taken;
+    this.#connection?.pause();
+    void taken.then(() => {
+      if (this.#lastTaken !== taken) return;
+      this.#lastTaken = undefined;
+      this.#acknowledge();
+      this.#connection?.resume();
+    });
+  }
+
+  #acknowledge(): void {
+    for (const packet of this.#untaken.splice(0)) this.#protocol?.acknowledge(packet);
   }
 
   #onPublished(packetId: number, reasonCode: ReasonCode): void {

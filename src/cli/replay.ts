@@ -9,10 +9,9 @@ import { createHash } from "node:crypto";
 import type { AdminClient, Message } from "../admin/client.ts";
 import { missedLine } from "./admin/output.ts";
 import { cliErrors } from "./errors.ts";
-import type { IncomingMessage } from "./mqtt-client.ts";
+import type { IncomingMessage, OnMessage } from "./mqtt-client.ts";
 
 export type Past = { readonly filter: string; readonly fromUs: number };
-type Print = (message: IncomingMessage) => boolean;
 
 const heldMax = 100_000;
 const heldBytesMax = 64 * 1024 * 1024;
@@ -21,7 +20,7 @@ const recentMin = 100;
 const recentMax = 2 * heldMax + recentMin;
 
 export class Replay {
-  readonly #print: Print;
+  readonly #print: OnMessage;
   readonly #warn: (line: string) => void;
   #held: IncomingMessage[] | undefined = [];
   #heldBytes = 0;
@@ -29,13 +28,13 @@ export class Replay {
   /** Keys of the end of the past: what may have come both ways is there. */
   #recent: string[] = [];
 
-  constructor(print: Print, warn: (line: string) => void) {
+  constructor(print: OnMessage, warn: (line: string) => void) {
     this.#print = print;
     this.#warn = warn;
   }
 
   /** A message of the subscription: printed, or held. */
-  take(message: IncomingMessage): boolean {
+  take(message: IncomingMessage): ReturnType<OnMessage> {
     if (this.#held === undefined) return this.#print(message);
     const payload = Buffer.from(message.payload);
     this.#heldBytes += payload.length;
@@ -60,7 +59,7 @@ export class Replay {
       for (const message of page.items) {
         const incoming = incomingOf(message);
         this.#recent.push(keyOf(incoming));
-        if (!this.#print(incoming)) return;
+        if ((await this.#print(incoming)) === false) return;
       }
       if (this.#recent.length > recentMax) this.#recent = this.#recent.slice(-recentMax);
       if (this.#overflow) throw cliErrors.replayOverflow({ max: heldMax });
@@ -70,7 +69,7 @@ export class Replay {
     this.#held = undefined;
     const seen = this.#countsBehind(held.length);
     for (const message of held) {
-      if (!isKnown(message, seen) && !this.#print(message)) return;
+      if (!isKnown(message, seen) && this.#print(message) === false) return;
     }
   }
 

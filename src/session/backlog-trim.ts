@@ -2,8 +2,10 @@
 // the backlog remembers the times of the newest; what lies before them is counted and passed over.
 //
 // The pass reads what the client would get and sends nothing. It costs a read of the whole backlog,
-// once, and eight bytes for each message that may be kept.
+// once, and eight bytes for each message that may be kept. Bounded: a pass that has met more than a
+// few goes on only in one of the node's places.
 
+import { Queue } from "../base/index.ts";
 import type {
   DeliverableTtv,
   MissedReport,
@@ -35,12 +37,15 @@ export type Trimmed = {
   readonly missed: readonly MissedReport[];
 };
 
+/** So many times cost a pass less than its connection does. */
+export const timesFreeMax = 256;
+
 export class BacklogTrim implements SubscriberPort<Subscription> {
   readonly #context: SessionContext;
   readonly #backlog: Backlog;
   readonly #done: (trimmed: Trimmed) => void;
   readonly #subscriber: Subscriber<Subscription>;
-  readonly #newest = new Map<number, NewestTimes>();
+  readonly #newest: NewestTimes;
   readonly #missed: MissedReport[] = [];
   readonly #left: Set<number>;
   #isOver = false;
@@ -51,14 +56,15 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
     this.#context = context;
     this.#backlog = backlog;
     this.#done = done;
-    const { store } = context;
+    const { store, settings } = context;
+    this.#newest = new NewestTimes(settings.backlogMax);
     this.#left = new Set(store.tail().keys());
     const { filters, positions } = backlog;
-    this.#subscriber = store.subscribe({ filters, positions, port: this });
+    this.#subscriber = store.subscribe({ filters, positions, port: this, sharesTurns: true });
   }
 
   offer(ttv: DeliverableTtv, matches: readonly Subscription[]): boolean {
-    const { clock, settings } = this.#context;
+    const { clock, trimPlaces } = this.#context;
     const { shard } = ttv.ref;
     if (ttv.timeUs > (this.#backlog.until.get(shard) ?? 0)) {
       this.reachedTail(shard);
@@ -67,12 +73,8 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
     if (this.#backlog.isInFlight(ttv.ref)) return true;
     const choice = chooseDelivery(ttv, matches, this.#backlog.clientId);
     if (choice === undefined || !choice.owed || isExpired(ttv, clock.wallUs())) return true;
-    let newest = this.#newest.get(shard);
-    if (newest === undefined) {
-      newest = new NewestTimes(settings.backlogMax);
-      this.#newest.set(shard, newest);
-    }
-    newest.add(ttv.timeUs);
+    if (this.#newest.size > timesFreeMax && !trimPlaces.take(this)) return false;
+    this.#newest.add(shard, ttv.timeUs);
     return true;
   }
 
@@ -93,9 +95,17 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
     this.#context.clock.soon(() => this.#finish());
   }
 
+  wake(): void {
+    // Another pass may have been closed within a call of a reader.
+    this.#context.clock.soon(() => {
+      if (!this.#isClosed) this.#subscriber.wake();
+    });
+  }
+
   close(): void {
     this.#isClosed = true;
     this.#subscriber.close();
+    this.#context.trimPlaces.leave(this);
   }
 
   #finish(): void {
@@ -112,18 +122,7 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
   }
 
   #cut(): Trimmed {
-    const { backlogMax } = this.#context.settings;
-    const times = [...this.#newest.values()].flatMap((newest) => [...newest.times()]);
-    times.sort((a, b) => b - a);
-    const cutUs = times.length <= backlogMax ? 0 : (times[backlogMax - 1] as number);
-    const positions = new Map<number, number>();
-    let dropped = 0;
-    for (const [shard, newest] of this.#newest) {
-      const { count, lastUs } = newest.before(cutUs);
-      if (count === 0) continue;
-      dropped += count;
-      positions.set(shard, lastUs);
-    }
+    const { positions, dropped } = this.#newest;
     const tail = this.#context.store.tail();
     const missed = this.#missed.filter(
       ({ shard, fromUs }) => fromUs < (positions.get(shard) ?? 0) || !tail.has(shard),
@@ -132,42 +131,40 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
   }
 }
 
-/** The last times of a growing sequence, and how many came before them. */
+/** The last times over all shards, of which each gives its own in order, and what came before them. */
 class NewestTimes {
+  /** By shard: the last time that is not among the newest. */
+  readonly positions = new Map<number, number>();
+  dropped = 0;
+  size = 0;
   readonly #max: number;
-  #times: number[] = [];
-  #at = 0;
-  #forgotten = 0;
-  #forgottenUs = 0;
+  readonly #times = new Map<number, Queue<number>>();
 
   constructor(max: number) {
     this.#max = max;
   }
 
-  add(timeUs: number): void {
-    if (this.#times.length < this.#max) {
-      this.#times.push(timeUs);
-      return;
+  add(shard: number, timeUs: number): void {
+    let times = this.#times.get(shard);
+    if (times === undefined) {
+      times = new Queue();
+      this.#times.set(shard, times);
     }
-    this.#forgotten++;
-    this.#forgottenUs = this.#times[this.#at] as number;
-    this.#times[this.#at] = timeUs;
-    this.#at = (this.#at + 1) % this.#max;
+    times.push(timeUs);
+    if (this.size < this.#max) this.size++;
+    else this.#dropOldest();
   }
 
-  times(): readonly number[] {
-    return this.#times;
-  }
-
-  /** Those earlier than `cutUs`: how many, and the time of the last. */
-  before(cutUs: number): { count: number; lastUs: number } {
-    let count = this.#forgotten;
-    let lastUs = this.#forgottenUs;
-    for (const timeUs of this.#times) {
-      if (timeUs >= cutUs) continue;
-      count++;
-      lastUs = Math.max(lastUs, timeUs);
+  #dropOldest(): void {
+    let oldest = 0;
+    let oldestUs = Number.POSITIVE_INFINITY;
+    for (const [shard, { first }] of this.#times) {
+      if (first === undefined || first >= oldestUs) continue;
+      oldest = shard;
+      oldestUs = first;
     }
-    return { count, lastUs };
+    this.#times.get(oldest)?.shift();
+    this.positions.set(oldest, oldestUs);
+    this.dropped++;
   }
 }

@@ -8,6 +8,7 @@ import type { InFlightTotal } from "./core/in-flight-total.ts";
 import type { RecentBodies } from "./core/kept-message.ts";
 import type { MemoryQueues } from "./core/memory-queues.ts";
 import type { Owner } from "./core/records.ts";
+import type { TrimPlaces } from "./core/trim-places.ts";
 import type { UnackedCopies } from "./core/unacked-copies.ts";
 import type { Groups } from "./groups/member.ts";
 import type { SessionTable } from "./inspect/table.ts";
@@ -32,6 +33,7 @@ export type SessionContext = {
   readonly unackedCopies: UnackedCopies;
   readonly inFlightTotal: InFlightTotal;
   readonly bodies: RecentBodies;
+  readonly trimPlaces: TrimPlaces;
   readonly largeSessions: LargeSessions;
   /** Whether in-flight records may share rows. */
   readonly bundles: () => boolean;

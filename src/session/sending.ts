@@ -13,6 +13,7 @@ import { Outbound } from "./core/outbound.ts";
 import type { OutboundEvent, Outlet } from "./core/outlet.ts";
 import type { IdSource } from "./core/packet-ids.ts";
 import { eventOfResult } from "./core/plain-sender.ts";
+import { TrimPlaces } from "./core/trim-places.ts";
 import { UnackedCopies } from "./core/unacked-copies.ts";
 
 export const quotaExceeded = 0x97;
@@ -29,7 +30,10 @@ export interface SendingHost {
   stop(): void;
 }
 
-type Totals = Pick<SessionContext, "memoryQueues" | "unackedCopies" | "inFlightTotal" | "bodies">;
+type Totals = Pick<
+  SessionContext,
+  "memoryQueues" | "unackedCopies" | "inFlightTotal" | "bodies" | "trimPlaces"
+>;
 
 /** The bounds of what all sessions of a node have under way, or waiting. */
 export function createTotals({
@@ -42,6 +46,7 @@ export function createTotals({
     unackedCopies: new UnackedCopies(settings, counters),
     inFlightTotal: new InFlightTotal(settings.inflightTotalMax, clock, counters),
     bodies: new RecentBodies(settings.recentBodyBytesMax, counters),
+    trimPlaces: new TrimPlaces(settings.backlogMax),
   };
 }
 

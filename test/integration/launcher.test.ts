@@ -519,3 +519,24 @@ test("the log is one JSON object a line when standard error is no terminal", () 
     expect(lines.map((line) => JSON.parse(line).event)).toContain("node.stopping");
     expect((await readFile(join(folder, "data", "FLAGSTONE"), "utf8")).split("\n")).toHaveLength(5);
   }));
+
+test("sub acknowledges no more than has left it: a reader that stalls and goes loses a pipe's worth", () =>
+  withTemporaryFolder(async (folder) => {
+    const broker = await startBroker({ dataDir: join(folder, "data") });
+    try {
+      const at = ["-p", String(broker.port), "-t", "demo", "-q", "1"];
+      const keep = ["sub", ...at, "-i", "reader", "-c"];
+      await runFlagstone([...keep, "-W", "1"]);
+      const lines = Array.from({ length: 3000 }, (_, n) => `${String(n).padStart(999)}\n`);
+      expect((await runFlagstone(["pub", ...at, "-l"], { input: lines.join("") })).code).toBe(0);
+      const line = [process.execPath, launcherPath(), ...keep];
+      execFileSync("sh", ["-c", '"$@" | { head -c 1; sleep 1; }', "sh", ...line]);
+      const { stdout } = await runFlagstone([...keep, "-C", "2500", "-W", "15"]);
+      const first = Number.parseInt(stdout, 10);
+      expect(first).toBeGreaterThan(0);
+      expect(first).toBeLessThan(100);
+      expect(stdout === lines.slice(first, first + 2500).join("")).toBe(true);
+    } finally {
+      await broker.stop();
+    }
+  }));

@@ -9,6 +9,8 @@ import type { Io } from "../../src/cli/command.ts";
 export type FakeIo = Io & {
   readonly clock: SimClock;
   readonly signals: EventEmitter;
+  /** The reader of standard output takes nothing until what this gives is called. */
+  stall(): () => void;
   stdout(): string;
   stdoutBytes(): Buffer;
   stderr(): string;
@@ -22,6 +24,7 @@ export function createFakeIo(
   const out: Buffer[] = [];
   const error: string[] = [];
   const exits: number[] = [];
+  let stall: { readonly promise: Promise<void> } | undefined;
   return {
     environment: options.environment ?? {},
     stdin: stdin instanceof Readable ? stdin : Readable.from([Buffer.from(stdin)]),
@@ -32,6 +35,19 @@ export function createFakeIo(
     clock: new SimClock(),
     signals: new EventEmitter(),
     out: (text) => out.push(Buffer.from(text)),
+    flushed: () => stall?.promise,
+    stall: () => {
+      let end = (): void => undefined;
+      stall = {
+        promise: new Promise((resolve) => {
+          end = resolve;
+        }),
+      };
+      return () => {
+        stall = undefined;
+        end();
+      };
+    },
     outliveReader: () => undefined,
     error: (text) => error.push(text),
     endBy: (signal) => exits.push(signal === "SIGINT" ? 130 : 143),

@@ -48,7 +48,7 @@ export class FakeBroker {
     topic: string,
     payload: string | Uint8Array,
     rest: Partial<IncomingMessage> = {},
-  ): boolean {
+  ): ReturnType<OnMessage> {
     return this.#onMessage({
       topic,
       payload: Buffer.from(payload),

@@ -38,6 +38,13 @@ export class PaperServer {
     this.#connection?.write(encodePacket(packet, this.#version));
   }
 
+  /** In one write. */
+  sendAtOnce(packets: readonly Packet[]): void {
+    this.#connection?.write(
+      Buffer.concat(packets.map((each) => encodePacket(each, this.#version))),
+    );
+  }
+
   drop(): void {
     this.#connection?.destroy();
   }

@@ -22,7 +22,8 @@ type Spec = Omit<Command, "run" | "options"> & {
   readonly options?: readonly OptionSpec[];
   /** Looks only: may be asked again. */
   readonly watches?: true;
-  readonly show: (input: AskInput) => Promise<Shown>;
+  /** What may be longer than memory is given as printed pieces. */
+  readonly show: (input: AskInput) => Promise<Shown | AsyncIterable<string>>;
 };
 
 export function askCommand({ show, watches, options = [], ...spec }: Spec): Command {
@@ -31,15 +32,30 @@ export function askCommand({ show, watches, options = [], ...spec }: Spec): Comm
     options: [...options, outputOption, ...(watches ? [watchOption] : []), ...targetOptions],
     run: async (input) => {
       const ask = { ...input, admin: clientOf(input) };
-      const once = async (): Promise<string> => {
-        const { value, table } = await show(ask);
-        return printed(formatOf(input), value, table);
+      const pieces = async function* (): AsyncIterable<string> {
+        const shown = await show(ask);
+        if ("value" in shown) yield printed(formatOf(input), shown.value, shown.table);
+        else yield* shown;
       };
-      if (watches) await printWatched(input, once);
-      else input.io.out(await once());
+      const everyMs = watches && watchMsOf(input);
+      if (everyMs === undefined) await printPieces(pieces(), input.io);
+      else await watch(() => joined(pieces()), everyMs, input.io);
       return exitCodes.ok;
     },
   };
+}
+
+async function printPieces(pieces: AsyncIterable<string>, io: Io): Promise<void> {
+  for await (const piece of pieces) {
+    await io.flushed();
+    io.out(piece);
+  }
+}
+
+async function joined(pieces: AsyncIterable<string>): Promise<string> {
+  let text = "";
+  for await (const piece of pieces) text += piece;
+  return text;
 }
 
 /** Once, or with `watchOption` again and again. */
@@ -103,9 +119,18 @@ type Page<T> = {
   readonly total?: number | undefined;
   readonly totalIs?: TotalIs | undefined;
 };
-type PageQuery = { readonly limit: number; readonly after?: string };
+export type PageQuery = { readonly limit: number; readonly after?: string };
 
 const pageItemsMax = 1000;
+
+/** The items of each page, to the end. */
+export async function* eachPage<T>(read: (query: PageQuery) => Promise<Page<T>>) {
+  let page = await read({ limit: pageItemsMax });
+  for (; page.next !== undefined; page = await read({ limit: pageItemsMax, after: page.next })) {
+    yield page.items;
+  }
+  yield page.items;
+}
 
 /** Pages until the limit is reached, or to the end with `--all`. */
 export async function pages<T>(

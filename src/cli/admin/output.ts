@@ -30,11 +30,43 @@ export function printed(format: Format, value: unknown, table: () => string): st
   return table();
 }
 
-export function tableOf<T>(rows: readonly T[], columns: readonly Column<T>[]): string {
+type LongList<T> = {
+  readonly pages: AsyncIterable<readonly T[]>;
+  readonly columns: readonly Column<T>[];
+  /** Behind the last page: the fields behind `items`, one at least, and the lines below a table. */
+  readonly end: (count: number) => { readonly value: object; readonly table: string };
+};
+
+/** As `printed`, a page at a time. Columns may grow wider on the way. */
+export async function* printedPages<T>(format: Format, { pages, columns, end }: LongList<T>) {
+  const widths: number[] = [];
+  let count = 0;
+  for await (const items of pages) {
+    if (items.length === 0) continue;
+    if (format === "json") {
+      const lines = JSON.stringify(items, null, 2).slice(1, -2).replaceAll("\n", "\n  ");
+      yield `${count === 0 ? '{\n  "items": [' : ","}${lines}`;
+    } else if (format === "yaml") yield `${count === 0 ? "items:\n" : ""}${yamlOf(items, 0)}\n`;
+    else yield tableOf(items, columns, widths);
+    count += items.length;
+  }
+  const { value, table } = end(count);
+  if (count === 0) yield printed(format, { items: [], ...value }, () => table);
+  else if (format === "json") yield `\n  ],${JSON.stringify(value, null, 2).slice(1)}\n`;
+  else yield printed(format, value, () => table);
+}
+
+/** With the `widths` that an earlier call has filled, the rows go on below its own, without a head. */
+export function tableOf<T>(
+  rows: readonly T[],
+  columns: readonly Column<T>[],
+  widths: number[] = [],
+): string {
   const cells = rows.map((row) => columns.map(({ cell }) => safe(cell(row))));
-  const widths = columns.map(({ head }, index) =>
-    cells.reduce((width, line) => Math.max(width, line[index]?.length ?? 0), head.length),
-  );
+  if (widths.length === 0) cells.unshift(columns.map(({ head }) => head));
+  for (const texts of cells) {
+    for (const [at, text] of texts.entries()) widths[at] = Math.max(widths[at] ?? 0, text.length);
+  }
   const line = (texts: readonly string[]): string =>
     texts
       .map((text, index) =>
@@ -44,7 +76,7 @@ export function tableOf<T>(rows: readonly T[], columns: readonly Column<T>[]): s
       )
       .join("  ")
       .trimEnd();
-  return `${[line(columns.map(({ head }) => head)), ...cells.map(line)].join("\n")}\n`;
+  return `${cells.map(line).join("\n")}\n`;
 }
 
 type OfNodes<T> = {

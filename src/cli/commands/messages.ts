@@ -6,6 +6,8 @@ import {
   askCommand,
   countedPages,
   countOption,
+  eachPage,
+  type PageQuery,
   pageOptions,
   pages,
   pageTable,
@@ -15,10 +17,12 @@ import {
 import {
   bytes,
   type Column,
+  formatOf,
   grouped,
   missedLine,
   payloadText,
   printable,
+  printedPages,
   time,
 } from "../admin/output.ts";
 import type { Command, CommandFamily } from "../command.ts";
@@ -198,11 +202,24 @@ export const history: Command = askCommand({
       ...(payload ? { payload } : {}),
     };
     let missed: PageMissed | undefined;
-    const page = await countedPages(input, async (query) => {
-      const one = await input.admin.queryHistory({ query: { filter, ...range, ...query } });
+    const read = async (query: PageQuery) => {
+      const one = await input.admin.queryHistory({
+        query: { filter, ...range, count: "none", ...query },
+      });
       missed = missedTogether(missed, one.missed);
       return one;
-    });
+    };
+    if (options.isOn("all")) {
+      return printedPages(formatOf(input), {
+        pages: eachPage(read),
+        columns: messageColumns(payload),
+        end: (total) => ({
+          value: { total, totalIs: "exact", missed },
+          table: (total === 0 ? "no messages\n" : "") + missedLine(missed),
+        }),
+      });
+    }
+    const page = await countedPages(input, read);
     return {
       value: missed === undefined ? page : { ...page, missed },
       table: () => pageTable(page, messageColumns(payload), "messages") + missedLine(missed),

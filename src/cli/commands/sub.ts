@@ -1,7 +1,8 @@
 // `flagstone sub`: subscribes and prints messages until it is stopped, has seen `-C` of them, or `-W`
 // has passed. With `-i` and `-c` its session is durable: what is published while it is away comes
-// when it is back, and it reconnects by itself. A message counts as received once it is printed, or
-// held while the past is (`--from`, `replay.ts`).
+// when it is back, and it reconnects by itself. A message counts as received once it has left the
+// process, or is held while the past is printed (`--from`, `replay.ts`). A slow reader of the output
+// slows the broker down.
 
 import type { AdminClient } from "../../admin/client.ts";
 import { sleep } from "../../base/clock.ts";
@@ -142,12 +143,13 @@ class Reader {
     this.#replay = undefined;
   }
 
-  #print(message: IncomingMessage): boolean {
+  #print(message: IncomingMessage): ReturnType<OnMessage> {
     if (this.#left <= 0) return false;
     this.#left--;
     this.#io.out(printMessage(message, this.#format));
-    if (this.#left === 0) this.#finish();
-    return true;
+    const flushed = this.#io.flushed();
+    if (this.#left === 0) void (flushed?.then(this.#finish) ?? this.#finish());
+    return flushed ?? true;
   }
 
   /** Takes no more messages. */
@@ -203,7 +205,8 @@ async function readMessages(
       const mayPass = error instanceof CodedError && error.kind === "retry";
       if (!plan.reconnects || !wasConnected || !mayPass) throw error;
       io.error(`${error.message}; trying again in ${delayMs / 1000} s\n`);
-      await sleep(io.clock, delayMs);
+      // At QoS 2 what comes again is acknowledged without being printed.
+      await Promise.all([sleep(io.clock, delayMs), io.flushed()]);
       delayMs = Math.min(reconnectMsMax, delayMs * 2);
     }
   }

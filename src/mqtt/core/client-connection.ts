@@ -154,6 +154,11 @@ export class ClientConnection {
     this.#write({ type: "pingreq" });
   }
 
+  /** Nothing is read from the network just now: no answer is expected, and pings go on. */
+  excuseSilence(): void {
+    this.#pingSentMs = undefined;
+  }
+
   transportClosed(): void {
     this.#end("transport", reason.unspecifiedError, undefined);
   }

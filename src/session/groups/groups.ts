@@ -99,7 +99,7 @@ export class SharedGroups implements NodeGroups {
     }
     for (const [filter, start] of this.#loading) this.group(filter).load({ start });
     this.#loading.clear();
-    for (const group of this.#groups.values()) await this.#askMembers(group);
+    await this.#askMembers();
   }
 
   start(): void {
@@ -162,12 +162,21 @@ export class SharedGroups implements NodeGroups {
     }
   }
 
-  async #askMembers(group: SharedGroup): Promise<void> {
-    for (const clientId of group.unsureClients) {
+  /** Each client's records are read once, and what groups forget of them shares its syncs. */
+  async #askMembers(): Promise<void> {
+    const asking = new Map<string, SharedGroup[]>();
+    for (const group of this.#groups.values()) {
+      for (const clientId of group.unsureClients) {
+        if (asking.get(clientId)?.push(group) === undefined) asking.set(clientId, [group]);
+      }
+    }
+    const forgotten: Array<Promise<void>> = [];
+    for (const [clientId, groups] of asking) {
       const shard = this.#context.store.state(clientId);
       const bound = await boundRefs(shard, clientId, this.#onCorrupt);
-      await group.resolve(clientId, isIn(bound, group));
+      for (const group of groups) forgotten.push(group.resolve(clientId, isIn(bound, group)));
     }
+    await Promise.all(forgotten);
   }
 
   readonly #onCorrupt = (key: string, error: unknown): void => {

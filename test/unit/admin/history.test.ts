@@ -1,7 +1,7 @@
 import { beforeAll, expect, test } from "vitest";
 import { type HistoryPosition, readHistory } from "../../../src/admin/history.ts";
 import { messageView } from "../../../src/admin/message-view.ts";
-import { SimClock } from "../../../src/base/index.ts";
+import { SimClock, sleep } from "../../../src/base/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { publishing } from "../../support/raw-mqtt.ts";
 
@@ -111,4 +111,62 @@ test("a page of several shards ends by the bytes of all of them, and the next go
   const first = await read();
   expect(first.messages).toEqual([1, 2, 3, 4]);
   expect((await read(first.next)).messages).toEqual([5, 6]);
+});
+
+test("only what is on the page is shown, however many shards have a large message", async () => {
+  let shown = 0;
+  await world.clock.complete(
+    readHistory(world.store.inner as never, world.clock, {
+      ...{ filter: "a/#", fromUs: 0, toUs: Number.MAX_SAFE_INTEGER, after: undefined },
+      ...{ countMax: 1000, bytesMax: 1, show: () => shown++ },
+    }),
+  );
+  expect(shown).toBe(1);
+});
+
+/** Shard 1 is quiet and 2 busy; the test applies their times. */
+function twoShards(busy: number[], allApplied?: () => Promise<unknown>) {
+  const clock = new SimClock();
+  const times = new Map<number, number[]>().set(1, []).set(2, busy);
+  type Reading = { positions: Map<number, number>; port: { offer: (ttv: unknown) => boolean } };
+  const store = {
+    logShards: [1, 2],
+    allApplied,
+    tail: () => new Map([...times].map(([shard, all]) => [shard, all.at(-1) ?? 0])),
+    subscribe: ({ positions, port }: Reading) => {
+      clock.schedule(2, () => {
+        for (const [shard, all] of times) {
+          all
+            .filter((timeUs) => timeUs > (positions.get(shard) ?? 0))
+            .every((timeUs) => port.offer({ timeUs, frame: Buffer.alloc(1), ref: { shard } }));
+        }
+      });
+      return { atTail: true, close: () => undefined };
+    },
+  };
+  const read = (after?: HistoryPosition) =>
+    clock.complete(
+      readHistory(store as never, clock, {
+        ...{ filter: "#", fromUs: 0, toUs: Number.MAX_SAFE_INTEGER, after },
+        ...{ countMax: 2, bytesMax: 100, show: ({ timeUs }) => timeUs },
+      }),
+    );
+  return {
+    clock,
+    read,
+    apply: (shard: number, ...all: number[]) => times.get(shard)?.push(...all),
+  };
+}
+
+test("a page does not pass what a quiet shard stores while a busy one is read", async () => {
+  const { clock, read, apply } = twoShards([1]);
+  clock.schedule(1, () => void [apply(1, 2), apply(2, 3, 4)]);
+  expect(await read()).toMatchObject({ messages: [1], next: undefined });
+});
+
+test("nor what has its time and is not applied yet; a disk that stalls delays it by a second", async () => {
+  const late = twoShards([2, 3, 4], () => sleep(late.clock, 20).then(() => late.apply(1, 1)));
+  expect((await late.read()).messages).toEqual([1, 2]);
+  const stalled = twoShards([2], () => new Promise(() => undefined));
+  expect((await stalled.read()).messages).toEqual([2]);
 });

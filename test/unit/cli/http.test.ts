@@ -3,7 +3,7 @@ import { createServer, type RequestListener, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
 import { text } from "node:stream/consumers";
 import { afterEach, expect, test } from "vitest";
-import { createAdminClient } from "../../../src/admin/client.ts";
+import { createAdminClient, downloadExport } from "../../../src/admin/client.ts";
 import { plainFetch } from "../../../src/cli/admin/http.ts";
 
 let server: Server;
@@ -42,4 +42,11 @@ test("an answer that never ends, and a node that is not there, are told in words
   const gone = await clientOf(() => undefined);
   server.close();
   await expect(gone.getStatus()).rejects.toThrow("nobody listens there");
+});
+
+test("a node that goes in the middle of an export is told in words", async () => {
+  await clientOf((_request, response) => response.write("{", () => response.destroy()));
+  const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  const chunks = await downloadExport({ url, fetch: plainFetch }, "1");
+  await expect(text(chunks)).rejects.toMatchObject({ code: "ADMIN_CALL_FAILED" });
 });

@@ -17,9 +17,13 @@ const plain: ClientOptions = {
   password: undefined,
 };
 
-async function world(options: { listens?: boolean } = {}) {
+async function world(options: { listens?: boolean; cutEvery?: number } = {}) {
   const clock = new SimClock();
-  const network = new SimNetwork({ clock, random: new SeededRandom(3) });
+  const network = new SimNetwork({
+    clock,
+    random: new SeededRandom(3),
+    cutEvery: options.cutEvery ?? 1,
+  });
   const server = new PaperServer();
   if (options.listens !== false) await clock.complete(server.listen(network.host()));
   const connector = createConnector({ network: network.host(), clock });
@@ -216,6 +220,28 @@ describe("subscribing", () => {
     await clock.advance(100);
     expect(taken).toEqual(["1", "2"]);
     expect(server.ofType("puback").map(({ packetId }) => packetId)).toEqual([1]);
+  });
+
+  test("a slow reader: nothing is read or acknowledged until it has all, and pings go on", async () => {
+    const { clock, server, connect } = await world({ cutEvery: 1_000_000 });
+    const takes: Array<() => void> = [];
+    const client = await connect({ keepAliveS: 5 }, () => new Promise((take) => takes.push(take)));
+    const acked = () => server.ofType("puback").map(({ packetId }) => packetId);
+    server.answer = ({ type }) => (type === "pingreq" ? [{ type: "pingresp" }] : []);
+    server.sendAtOnce([incoming(1, 1), incoming(1, 2)]);
+    await clock.advance(100);
+    server.send(incoming(1, 3));
+    await clock.advance(60_000);
+    expect(takes).toHaveLength(2);
+    expect(server.ofType("pingreq").length).toBeGreaterThan(9);
+    takes[0]?.();
+    await clock.advance(100);
+    expect(acked()).toEqual([]);
+    takes[1]?.();
+    await clock.advance(100);
+    expect([acked(), takes.length]).toEqual([[1, 2], 3]);
+    await clock.complete(client.end());
+    expect(acked()).toEqual([1, 2]);
   });
 
   test("a QoS 2 message is told once, also over a reconnect of the same client", async () => {

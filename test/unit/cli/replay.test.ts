@@ -138,3 +138,28 @@ test("sub --from and history say what their pages lack", async () => {
     vi.unstubAllGlobals();
   }
 });
+
+test.each([
+  [
+    "sub --from",
+    () => run(createSub(new FakeBroker().connect), ["-t", "t", "--from", "1h", "-C", "9"]),
+  ],
+  ["history --all", () => run(history, ["t", "--all", "-o", "json"])],
+])("%s asks for no more pages than its reader takes", async (_name, start) => {
+  let asked = 0;
+  vi.stubGlobal("fetch", async () =>
+    Response.json({ items: [stored("m")], next: ++asked < 9 ? "n" : undefined }),
+  );
+  try {
+    const { io, exit } = start();
+    const goOn = io.stall();
+    await vi.waitFor(() => expect(asked).toBeGreaterThan(0));
+    await new Promise((resolve) => setTimeout(resolve, 50));
+    expect(asked).toBe(1);
+    goOn();
+    expect([await exit, asked]).toEqual([0, 9]);
+    expect(io.stdout().match(/^m$|"m"/gm)).toHaveLength(9);
+  } finally {
+    vi.unstubAllGlobals();
+  }
+});

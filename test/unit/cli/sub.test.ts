@@ -136,3 +136,30 @@ test.each([
   expect(io.stderr()).toContain(reason);
   expect(broker.connects).toEqual([]);
 });
+
+test("what waits for a slow reader of the output is not taken yet, and -C waits for it", async () => {
+  const { broker, io, exit } = await sub(["-t", "a", "-C", "1", "-i", "me", "-c"]);
+  const goOn = io.stall();
+  let isTaken = false;
+  void Promise.resolve(broker.deliver("a", "1")).then(() => {
+    isTaken = true;
+  });
+  await settle();
+  expect([isTaken, broker.endCount]).toEqual([false, 0]);
+  goOn();
+  expect(await exit).toBe(0);
+  expect([isTaken, broker.endCount]).toEqual([true, 1]);
+});
+
+test("it does not come back before its reader has what the lost connection brought", async () => {
+  const { broker, io } = await sub(["-t", "a", "-q", "2", "-i", "me", "-c"]);
+  const goOn = io.stall();
+  void broker.deliver("a", "1");
+  broker.lose();
+  await settle();
+  await io.clock.advance(60_000);
+  expect(broker.connects).toHaveLength(1);
+  goOn();
+  await settle();
+  expect(broker.connects).toHaveLength(2);
+});

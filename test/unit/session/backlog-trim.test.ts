@@ -2,7 +2,9 @@
 
 import { describe, expect, onTestFinished, test, vi } from "vitest";
 import { sleep } from "../../../src/base/index.ts";
+import { timesFreeMax } from "../../../src/session/backlog-trim.ts";
 import { encodeCursor } from "../../../src/session/core/records.ts";
+import { TrimPlaces } from "../../../src/session/core/trim-places.ts";
 import type { DurableSession } from "../../../src/session/durable.ts";
 import { sessionKeys } from "../../../src/session/keys.ts";
 import { Databases } from "../../../src/store/databases.ts";
@@ -273,4 +275,34 @@ test("a dropped database whose files are being closed holds up no look at a back
   const page = await clock.complete(sessions.inspector.peek("s", { countMax: 9 }));
   expect(page).toEqual({ messages: [], next: undefined });
   await clock.complete(dropped);
+});
+
+test("long passes run a few at a time, short ones wait for none, and who leaves makes room", async () => {
+  const world = await World.start({ settings: { backlogMax: 1_000_000 }, machineSeed: 1 });
+  const clients = ["a", "b", "c", "d", "e", "short"].map((name) => world.client(name));
+  for (const client of clients) {
+    await client.connect();
+    await client.subscribe(client.clientId === "short" ? "t/0" : "t/#");
+    await client.disconnect();
+    client.take();
+  }
+  const count = timesFreeMax + 50;
+  for (let n = 0; n < count; n++) await world.publish("p", `t/${n}`, "m");
+  // The two places are taken.
+  const take = vi.spyOn(TrimPlaces.prototype, "take");
+  const leave = vi.spyOn(TrimPlaces.prototype, "leave").mockImplementation(() => undefined);
+  onTestFinished(() => void vi.restoreAllMocks());
+  for (const client of clients) {
+    client.autoAck = true;
+    await client.connect();
+    await world.advance(500);
+  }
+  const got = () => clients.map((client) => client.peek().length);
+  expect(got()).toEqual([count, count, 0, 0, 0, 1]);
+  const [first] = leave.mock.calls[0] ?? [];
+  leave.mockRestore();
+  await clients[2]?.drop();
+  (take.mock.contexts[0] as TrimPlaces).leave(first!);
+  await world.advance(2_000);
+  expect(got()).toEqual([count, count, 0, count, count, 1]);
 });

@@ -177,3 +177,29 @@ test("what another member got in its place right before a crash comes again with
   }
   expect(new Set(again)).toEqual(new Set([true]));
 });
+
+test("a start forgets in a few syncs what many members of many groups had bound", async () => {
+  const commitMs = 5;
+  const world = await World.start({ store: { commitMs } });
+  const clients: TestClient[] = [];
+  for (const name of names(10)) {
+    const client = await world.client(name).connect();
+    for (const group of names(10)) await client.subscribe(`$share/${group}/t`, { qos: 2 });
+    clients.push(client);
+  }
+  const stored = () => world.store.stateShards.flatMap((shard) => shard.keys());
+  const count = (pattern: RegExp) => stored().filter((key) => pattern.test(key)).length;
+  for (const payload of names(10)) void world.publishLater("p", "t", payload, { qos: 2 });
+  await world.clock.runUntil(() => count(/^s.*\/out\//) >= 10);
+  expect(count(/^g.*\/out\//)).toBe(100);
+  const beforeMs = world.clock.elapsedMs();
+  await world.crash();
+  expect(world.clock.elapsedMs() - beforeMs).toBeLessThan(10 * commitMs);
+  for (const client of clients) {
+    client.take();
+    client.autoAck = true;
+    await client.connect();
+  }
+  await world.advance(2_000);
+  expect(clients.flatMap(payloads)).toHaveLength(100);
+});
