@@ -59,6 +59,9 @@ type Share = {
   readonly gaps: readonly MissedReport[];
 };
 
+/** Shards that are read at a time: each holds a block, which is as large as its largest message. */
+const readersMax = 8;
+/** For each shard. */
 const waitMsMax = 10_000;
 /** A disk that stalls does not keep what is stored from being read. */
 const appliedMsMax = 1000;
@@ -81,9 +84,14 @@ export async function readHistory<T>(
 ): Promise<HistoryPage<T>> {
   const range = { ...query, toUs: Math.min(query.toUs, await settledUs(store, clock)) };
   const earliest = new Earliest(query);
-  const shares = await Promise.all(
-    store.logShards.map((shard) => readShare({ store, clock, earliest }, range, shard)),
-  );
+  const shares: Share[] = [];
+  const unread = [...store.logShards];
+  const readOn = async (): Promise<void> => {
+    for (let shard = unread.shift(); shard !== undefined; shard = unread.shift()) {
+      shares.push(await readShare({ store, clock, earliest }, range, shard));
+    }
+  };
+  await Promise.all(Array.from({ length: readersMax }, readOn));
   const throughUs = Math.min(range.toUs, ...shares.map((share) => share.throughUs));
   const page = earliest.found.filter(({ timeUs }) => timeUs <= throughUs);
   const last = page.at(-1);

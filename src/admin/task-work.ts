@@ -295,6 +295,7 @@ function viewOf({ messages, operator }: TaskStore, database: string | undefined)
   return {
     subscribe: (options) => messages.subscribe(options),
     tail: () => messages.tail(),
+    allApplied: () => messages.allApplied?.(),
     logShards: shards?.map(({ number }) => number) ?? messages.logShards,
   };
 }

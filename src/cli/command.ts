@@ -60,6 +60,8 @@ export type Io = {
   flushed(): Promise<void> | undefined;
   /** From now on a reader of standard output that goes away ends nothing. */
   outliveReader(): void;
+  /** For the last moment of the process, also behind a fault. */
+  atExit?(last: () => void): void;
   /** The node of this process has begun to serve. */
   serving?(): void;
   /** Where the node owns its process. */

@@ -1,6 +1,7 @@
 // The process of the command line: its streams, signals and exit code. Everything else is a
 // function of the `Io` made here.
 
+import { fstatSync, writeFileSync } from "node:fs";
 import { basename, relative } from "node:path";
 import { systemClock } from "../base/clock.ts";
 import type { Io } from "./command.ts";
@@ -14,6 +15,7 @@ process.title = ["flagstone", ...(process.argv[2]?.match(/^[a-z]+$/) ?? [])].joi
 process.umask(0o077);
 
 let needsReader = true;
+const isToFile = fstatSync(1).isFile();
 
 const io: Io = {
   environment: process.env,
@@ -28,8 +30,10 @@ const io: Io = {
   fetch: async (url, request) => (await import("./admin/http.ts")).plainFetch(url, request),
   signals: process,
   out: (text) => {
-    process.stdout.write(text);
+    if (isToFile) writeWhole(text);
+    else process.stdout.write(text);
   },
+  atExit: (last) => void process.once("exit", last),
   flushed: () => {
     if (process.stdout.writableLength === 0) return undefined;
     // After an error nothing has left, and the process ends.
@@ -50,11 +54,7 @@ const io: Io = {
   },
 };
 
-// A reader that has seen enough (`| head -1`) is no fault, and no reason for a node to stop.
-process.stdout.on("error", (error: NodeJS.ErrnoException) => {
-  if (!needsReader) return;
-  process.exit(error.code === "EPIPE" ? exitCodes.ok : exitCodes.failed);
-});
+process.stdout.on("error", onOutputError);
 // With standard error gone there is nobody left to tell.
 process.stderr.on("error", () => undefined);
 
@@ -81,6 +81,23 @@ const exitCode = await runCli(process.argv.slice(2), io);
 clearInterval(whileRunning);
 if (needsReader) await readerHasAll();
 process.exit(exitCode);
+
+/** Node's own stream takes a part for the whole where the volume fills up. */
+function writeWhole(text: string | Uint8Array): void {
+  try {
+    writeFileSync(1, text);
+  } catch (error) {
+    onOutputError(error as NodeJS.ErrnoException);
+  }
+}
+
+/** A reader that has seen enough (`| head -1`) is no fault, and no reason for a node to stop. */
+function onOutputError(error: NodeJS.ErrnoException): void {
+  if (!needsReader) return;
+  if (error.code === "EPIPE") process.exit(exitCodes.ok);
+  io.error(`cannot write to standard output: ${error.message}\n`);
+  process.exit(exitCodes.failed);
+}
 
 /** A pipe takes so much at once; what waits for a slow reader would be lost. A signal ends the wait. */
 async function readerHasAll(): Promise<void> {

@@ -50,7 +50,10 @@ export interface MqttClient {
   subscribe(filters: readonly string[], qos: Qos): Promise<void>;
   /** Rejects with CLI_CONNECTION_LOST when the connection ends without `end()`. */
   readonly closed: Promise<void>;
-  /** DISCONNECT, then closes. The session lives on as long as it was asked to. */
+  /**
+   * DISCONNECT, then closes. The session lives on as long as it was asked to.
+   * @throws CLI_CONNECTION_LOST where the broker does not take what waits.
+   */
   end(): Promise<void>;
 }
 

@@ -63,6 +63,8 @@ export function createConnector(components: ConnectorComponents): ConnectClient 
 const connectWaitMs = 30_000;
 /** How long the broker may take to close after our DISCONNECT. */
 const endWaitMs = 2000;
+/** And longer, where it has not taken all that was published at QoS 0. */
+const unsentWaitMs = 30_000;
 /** Bytes with the network above which the next QoS 0 message waits. */
 const unsentBytesMax = 1024 * 1024;
 const tickMs = 1000;
@@ -170,9 +172,17 @@ class SocketClient implements MqttClient {
     this.#connection?.resume();
     this.#flush();
     this.#connection?.end();
-    const cancel = this.#clock.schedule(endWaitMs, () => this.#connection?.destroy());
+    const isGoneWithin = (ms: number) =>
+      new Promise<boolean>((resolve) => {
+        const cancel = this.#clock.schedule(ms, () => resolve(false));
+        void gone.then(cancel).then(() => resolve(true));
+      });
+    if (await isGoneWithin(endWaitMs)) return;
+    if (this.#unsentBytes() > 0 && (await isGoneWithin(unsentWaitMs))) return;
+    const unsentBytes = this.#unsentBytes();
+    this.#connection?.destroy();
     await gone;
-    cancel();
+    if (unsentBytes > 0) throw this.#lostError(`it has not taken the last ${unsentBytes} bytes`);
   }
 
   // -------------------------------------------------------------- the connection

@@ -26,6 +26,6 @@ export { dataFormat } from "./data-dir.ts";
 export { configErrors, nodeErrors } from "./errors.ts";
 export * from "./face.ts";
 export { address } from "./listeners.ts";
-export { createLineWriter, createLogger, type LogLevel, type NodeLogger } from "./logger.ts";
+export { createLogger, LineWriter, type LogLevel, type NodeLogger } from "./logger.ts";
 export { warnWhenOpen } from "./security/files.ts";
 export { type SignalSource, type StopSignal, watchSignals } from "./signals.ts";

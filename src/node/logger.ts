@@ -6,8 +6,17 @@
 // are neither folded nor bound to a level: they have limits of their own.
 // Bounded: 1 MiB waiting for a slow reader, then lines are dropped and counted.
 
+import { write, writeSync } from "node:fs";
+import { promisify } from "node:util";
 import { type DestinationStream, pino } from "pino";
-import { type Clock, CodedError, type LogFields, type Logger, systemClock } from "../base/index.ts";
+import {
+  type Clock,
+  CodedError,
+  type LogFields,
+  type Logger,
+  sleep,
+  systemClock,
+} from "../base/index.ts";
 
 export type LogLevel = "debug" | "info" | "warn" | "error";
 
@@ -72,60 +81,82 @@ export function createLogger(options: LoggerOptions): NodeLogger {
   };
 }
 
+const waitingBytesMax = 1024 * 1024;
+const retryMs = 100;
+
 /**
- * Lines for a file descriptor, written in order and without blocking the process.
- * Beyond 1 MiB waiting, new lines are dropped and counted.
+ * Lines for a file descriptor, written in order and without blocking the process. Beyond 1 MiB waiting,
+ * and where a write fails, lines are dropped. Not pino's own: its last flush tries for ever, so that a
+ * full volume or a reader that stalls would keep the process from ending.
  */
-export function createLineWriter(fd: number): {
-  write(line: string): void;
-  flush(): void;
-  /** Resolves when all lines are written, those of a write under way too, or cannot be. */
-  flushed(): Promise<void>;
-  readonly droppedCount: number;
-} {
-  const stream = pino.destination({ fd, sync: false, minLength: 0, maxLength: waitingBytesMax });
-  let droppedCount = 0;
-  let waitingBytes = 0;
-  let onWritten = (): void => undefined;
-  const settle = (sizeBytes: number): void => {
-    waitingBytes -= sizeBytes;
-    if (waitingBytes <= 0) onWritten();
-  };
-  stream.on("write", settle);
-  stream.on("drop", (line) => {
-    droppedCount++;
-    settle(Buffer.byteLength(line));
-  });
-  // The reader went away: there is nobody left to tell, and the broker must not stop for it.
-  stream.on("error", () => {
-    droppedCount++;
-    settle(waitingBytes);
-  });
-  return {
-    write: (line) => {
-      waitingBytes += Buffer.byteLength(line);
-      stream.write(line);
-    },
-    flushed: () =>
-      new Promise((resolve) => {
-        onWritten = resolve;
-        settle(0);
-      }),
-    flush: () => {
+export class LineWriter {
+  readonly #fd: number;
+  readonly #clock: Clock;
+  readonly #onDropped: (count: number) => void;
+  readonly #waiting: string[] = [];
+  #waitingBytes = 0;
+  #droppedCount = 0;
+  #writing: Promise<void> | undefined;
+
+  /** `onDropped` is called when lines get through again. */
+  constructor(fd: number, clock: Clock, onDropped: (count: number) => void) {
+    this.#fd = fd;
+    this.#clock = clock;
+    this.#onDropped = onDropped;
+  }
+
+  write(line: string): void {
+    const sizeBytes = Buffer.byteLength(line);
+    if (this.#waitingBytes + sizeBytes > waitingBytesMax) {
+      this.#droppedCount++;
+      return;
+    }
+    this.#waiting.push(line);
+    this.#waitingBytes += sizeBytes;
+    this.#writing ??= this.#writeOn();
+  }
+
+  /** Resolves when all lines are written, or cannot be. */
+  async flushed(): Promise<void> {
+    await this.#writing;
+  }
+
+  /** One try, for the last moment of a process. */
+  flush(): void {
+    try {
+      writeSync(this.#fd, this.#waiting.splice(0).join(""));
+    } catch {
+      // There is nobody left to tell.
+    }
+  }
+
+  async #writeOn(): Promise<void> {
+    while (this.#waiting.length > 0) {
+      const lines = this.#waiting.splice(0);
+      const bytes = Buffer.from(lines.join(""));
+      const isWritten = await this.#writeAll(bytes);
+      this.#waitingBytes -= bytes.length;
+      const count = this.#droppedCount;
+      this.#droppedCount = isWritten ? 0 : count + lines.length;
+      if (isWritten && count > 0) this.#onDropped(count);
+    }
+    this.#writing = undefined;
+  }
+
+  async #writeAll(bytes: Buffer): Promise<boolean> {
+    for (let at = 0; at < bytes.length; ) {
       try {
-        stream.flushSync();
-      } catch {
-        // Same as above: the lines are lost with their reader.
-        droppedCount++;
+        at += (await writeSome(this.#fd, bytes, at)).bytesWritten;
+      } catch (error) {
+        if ((error as NodeJS.ErrnoException).code !== "EAGAIN") return false;
+        await sleep(this.#clock, retryMs);
       }
-    },
-    get droppedCount() {
-      return droppedCount;
-    },
-  };
+    }
+    return true;
+  }
 }
 
-const waitingBytesMax = 1024 * 1024;
+const writeSome = promisify(write);
 
 // --- folding of repeats -----------------------------------------------------------------------
 

@@ -1,8 +1,8 @@
 // The launcher as its own process: what it prints, what it refuses, how it ends.
 
-import { execFileSync, spawn } from "node:child_process";
+import { execFileSync, spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
-import { closeSync, constants, openSync } from "node:fs";
+import { closeSync, constants, openSync, writeFileSync } from "node:fs";
 import { mkdir, readdir, readFile, writeFile } from "node:fs/promises";
 import { createServer } from "node:net";
 import { join } from "node:path";
@@ -540,3 +540,47 @@ test("sub acknowledges no more than has left it: a reader that stalls and goes l
       await broker.stop();
     }
   }));
+
+test("a file that takes only a part of a message ends sub with 1, and the message is kept", () =>
+  withTemporaryFolder(async (folder) => {
+    const broker = await startBroker({ dataDir: join(folder, "data") });
+    try {
+      const at = ["-p", String(broker.port), "-t", "demo", "-q", "1"];
+      const keep = ["sub", ...at, "-i", "reader", "-c", "-C", "1"];
+      await runFlagstone([...keep, "-W", "1"]);
+      const input = `${"x".repeat(300_000)}\n`;
+      await runFlagstone(["pub", ...at, "-l"], { input });
+      const script = `trap '' XFSZ; ulimit -f 100; "$@" > "$0"`;
+      const line = [join(folder, "out"), process.execPath, launcherPath(), ...keep];
+      const cut = spawnSync("sh", ["-c", script, ...line], { encoding: "utf8" });
+      expect([cut.status, cut.stderr]).toEqual([1, expect.stringContaining("standard output")]);
+      expect((await runFlagstone([...keep, "-W", "15"])).stdout).toHaveLength(input.length);
+    } finally {
+      await broker.stop();
+    }
+  }));
+
+test.each(["a full volume", "a reader that stalls"])(
+  "a node whose log meets %s still stops",
+  (what) =>
+    withTemporaryFolder(async (folder) => {
+      const pipe = join(folder, "pipe");
+      execFileSync("mkfifo", [pipe]);
+      const isFull = what === "a full volume";
+      const log = openSync(isFull ? "/dev/full" : pipe, constants.O_RDWR | constants.O_NONBLOCK);
+      expect(() => writeFileSync(log, Buffer.alloc(2 ** 21))).toThrow(isFull ? "ENOSPC" : "EAGAIN");
+      const line = ["start", "--data", join(folder, "data"), "--port", "0", "--admin-port", "0"];
+      const node = spawn(process.execPath, [launcherPath(), ...line], {
+        stdio: ["ignore", "pipe", log],
+      });
+      try {
+        await once(node.stdout!, "data");
+        node.kill("SIGTERM");
+        await until(() => node.exitCode !== null, "the node ends");
+        expect(node.exitCode).toBe(0);
+      } finally {
+        node.kill("SIGKILL");
+        closeSync(log);
+      }
+    }),
+);

@@ -45,6 +45,12 @@ export class PaperServer {
     );
   }
 
+  /** Takes nothing from the network until what this gives is called. */
+  stall(): () => void {
+    this.#connection?.pause();
+    return () => this.#connection?.resume();
+  }
+
   drop(): void {
     this.#connection?.destroy();
   }

@@ -1,12 +1,21 @@
 // What commands that ask a node have in common: where it is, how the answer is printed, how often it is
 // asked again, and how a list is paged.
 
-import type { AdminClient, CountWish, TotalIs } from "../../admin/client.ts";
+import type { AdminClient, CountWish, PageMissed, TotalIs } from "../../admin/client.ts";
 import { sleep } from "../../base/clock.ts";
 import type { Command, CommandInput, Io, OptionSpec } from "../command.ts";
 import { cliErrors } from "../errors.ts";
 import { exitCodes } from "../exit-codes.ts";
-import { type Column, formatOf, grouped, outputOption, printed, tableOf } from "./output.ts";
+import {
+  type Column,
+  formatOf,
+  grouped,
+  missedLine,
+  outputOption,
+  printed,
+  printedPages,
+  tableOf,
+} from "./output.ts";
 import { clientOf, targetOptions } from "./target.ts";
 
 export const watchOption: OptionSpec = {
@@ -88,7 +97,7 @@ async function watch(once: () => Promise<string>, everyMs: number, io: Io): Prom
     const text = await Promise.race([once(), stopped]);
     if (text === undefined) return;
     io.out(io.isScreen ? `${clearScreen}${text}` : text);
-    await Promise.race([sleep(io.clock, everyMs), stopped]);
+    await Promise.race([Promise.all([sleep(io.clock, everyMs), io.flushed()]), stopped]);
   }
 }
 
@@ -119,12 +128,12 @@ type Page<T> = {
   readonly total?: number | undefined;
   readonly totalIs?: TotalIs | undefined;
 };
-export type PageQuery = { readonly limit: number; readonly after?: string };
+type PageQuery = { readonly limit: number; readonly after?: string };
 
 const pageItemsMax = 1000;
 
 /** The items of each page, to the end. */
-export async function* eachPage<T>(read: (query: PageQuery) => Promise<Page<T>>) {
+async function* eachPage<T>(read: (query: PageQuery) => Promise<Page<T>>) {
   let page = await read({ limit: pageItemsMax });
   for (; page.next !== undefined; page = await read({ limit: pageItemsMax, after: page.next })) {
     yield page.items;
@@ -172,6 +181,34 @@ export async function countedPages<T>(
   const { items, next, total = 0 } = page;
   if (next === undefined) return { items, total: items.length, totalIs: "exact" };
   return items.length > total ? { items, next, total: items.length, totalIs: "atLeast" } : page;
+}
+
+type MessageList<T> = {
+  readonly read: (query: PageQuery & { readonly count: CountWish }) => Promise<Page<T>>;
+  readonly columns: readonly Column<T>[];
+  readonly what: string;
+  /** Asked behind the last page. */
+  readonly missed?: () => PageMissed | undefined;
+};
+
+/** `countedPages`, shown. With `--all` a page at a time: payloads may be more than memory. */
+export async function showMessages<T>(
+  input: CommandInput,
+  { read, columns, what, missed }: MessageList<T>,
+): Promise<Shown | AsyncIterable<string>> {
+  if (!input.options.isOn("all")) {
+    const page = await countedPages(input, read);
+    const table = (): string => pageTable(page, columns, what) + missedLine(missed?.());
+    return { value: { ...page, missed: missed?.() }, table };
+  }
+  return printedPages(formatOf(input), {
+    pages: eachPage((query) => read({ ...query, count: "none" })),
+    columns,
+    end: (total) => ({
+      value: { total, totalIs: "exact", missed: missed?.() },
+      table: (total === 0 ? `no ${what}\n` : "") + missedLine(missed?.()),
+    }),
+  });
 }
 
 const totalWords = { exact: "", moreThan: "more than ", atLeast: "at least " } as const;

@@ -115,6 +115,15 @@ async function fetchTo(path: string, { id }: Task, input: AskInput): Promise<num
   const file = createFile(path);
   let sizeBytes = 0;
   let isWhole = false;
+  const { io } = input;
+  const ends = (["SIGINT", "SIGTERM"] as const).map((signal) => {
+    const end = (): void => {
+      unlinkSync(path);
+      io.endBy(signal);
+    };
+    io.signals.on(signal, end);
+    return () => io.signals.off(signal, end);
+  });
   try {
     for await (const chunk of await downloadExport(targetOf(input), id)) {
       // Unlike `writeSync` it does not take a part for the whole where the volume fills up.
@@ -123,6 +132,7 @@ async function fetchTo(path: string, { id }: Task, input: AskInput): Promise<num
     }
     isWhole = true;
   } finally {
+    for (const forget of ends) forget();
     closeSync(file);
     if (!isWhole) unlinkSync(path);
   }

@@ -6,25 +6,14 @@ import {
   askCommand,
   countedPages,
   countOption,
-  eachPage,
-  type PageQuery,
   pageOptions,
   pages,
   pageTable,
   payloadOption,
+  showMessages,
   timeUsOf,
 } from "../admin/ask.ts";
-import {
-  bytes,
-  type Column,
-  formatOf,
-  grouped,
-  missedLine,
-  payloadText,
-  printable,
-  printedPages,
-  time,
-} from "../admin/output.ts";
+import { bytes, type Column, grouped, payloadText, printable, time } from "../admin/output.ts";
 import type { Command, CommandFamily } from "../command.ts";
 
 export const subscriptions: Command = askCommand({
@@ -116,10 +105,12 @@ const listRetained = askCommand({
   show: async (input) => {
     const filter = input.arguments[0] ?? "#";
     const payload = input.options.isOn("payload");
-    const page = await countedPages(input, (query) =>
-      input.admin.listRetained({ query: { filter, ...(payload ? { payload } : {}), ...query } }),
-    );
-    return { value: page, table: () => pageTable(page, messageColumns(payload), "messages") };
+    return showMessages(input, {
+      read: (query) =>
+        input.admin.listRetained({ query: { filter, ...(payload ? { payload } : {}), ...query } }),
+      columns: messageColumns(payload),
+      what: "messages",
+    });
   },
 });
 
@@ -202,28 +193,16 @@ export const history: Command = askCommand({
       ...(payload ? { payload } : {}),
     };
     let missed: PageMissed | undefined;
-    const read = async (query: PageQuery) => {
-      const one = await input.admin.queryHistory({
-        query: { filter, ...range, count: "none", ...query },
-      });
-      missed = missedTogether(missed, one.missed);
-      return one;
-    };
-    if (options.isOn("all")) {
-      return printedPages(formatOf(input), {
-        pages: eachPage(read),
-        columns: messageColumns(payload),
-        end: (total) => ({
-          value: { total, totalIs: "exact", missed },
-          table: (total === 0 ? "no messages\n" : "") + missedLine(missed),
-        }),
-      });
-    }
-    const page = await countedPages(input, read);
-    return {
-      value: missed === undefined ? page : { ...page, missed },
-      table: () => pageTable(page, messageColumns(payload), "messages") + missedLine(missed),
-    };
+    return showMessages(input, {
+      read: async (query) => {
+        const one = await input.admin.queryHistory({ query: { filter, ...range, ...query } });
+        missed = missedTogether(missed, one.missed);
+        return one;
+      },
+      columns: messageColumns(payload),
+      what: "messages",
+      missed: () => missed,
+    });
   },
 });
 

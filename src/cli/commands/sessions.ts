@@ -7,13 +7,13 @@ import {
   allOption,
   argument,
   askCommand,
-  countedPages,
   countOption,
   pageOptions,
   pages,
   pageTable,
   payloadOption,
   type Shown,
+  showMessages,
   someOrNone,
 } from "../admin/ask.ts";
 import {
@@ -133,12 +133,6 @@ const peek = askCommand({
   show: async (input) => {
     const clientId = argument(input, 0, "the client id");
     const payload = input.options.isOn("payload");
-    const page = await countedPages(input, (query) =>
-      input.admin.peekBacklog({
-        params: { clientId },
-        query: { ...query, ...(payload ? { payload } : {}) },
-      }),
-    );
     const shown: readonly Column<AnswerOf<"peekBacklog">["items"][number]>[] = [
       { head: "TIME", cell: (row) => time(row.timeUs) },
       { head: "TOPIC", cell: (row) => row.topic },
@@ -148,7 +142,15 @@ const peek = askCommand({
       { head: "IN FLIGHT", cell: (row) => row.inFlight },
       ...(payload ? [{ head: "PAYLOAD", cell: payloadText }] : []),
     ];
-    return { value: page, table: () => pageTable(page, shown, "waiting messages") };
+    return showMessages(input, {
+      read: (query) =>
+        input.admin.peekBacklog({
+          params: { clientId },
+          query: { ...query, ...(payload ? { payload } : {}) },
+        }),
+      columns: shown,
+      what: "waiting messages",
+    });
   },
 });
 

@@ -6,8 +6,8 @@ import {
   address,
   bannerLines,
   type Config,
-  createLineWriter,
   createLogger,
+  LineWriter,
   type NodeLogger,
   RunningConfiguration,
   type RunningNode,
@@ -51,7 +51,7 @@ export const start: Command = {
       const hooks = { ...(phase && { phase }), ...(collectGarbage && { collectGarbage }) };
       return await runNode(config.settings, { logger, configuration, ...hooks }, input);
     } finally {
-      logger.flush();
+      await Promise.race([logger.flushed(), after(lastLinesMs, input.io)]);
     }
   },
 };
@@ -135,9 +135,12 @@ async function endFailed(node: RunningNode, error: CodedError, io: Io): Promise<
 
 function loggerFor(settings: Settings, io: Io): LauncherLogger {
   const { level, format } = settings.logger;
-  const writer = createLineWriter(2);
+  const writer = new LineWriter(2, io.clock, (count) =>
+    logger.warn("node.log_lines_dropped", { count }),
+  );
+  io.atExit?.(() => writer.flush());
   const chosen = format === "auto" ? (io.isTerminal ? "pretty" : "json") : format;
-  const logger = createLogger({ level, format: chosen, write: writer.write });
+  const logger = createLogger({ level, format: chosen, write: (line) => writer.write(line) });
   return {
     ...logger,
     flush: () => {

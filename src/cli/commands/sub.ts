@@ -1,8 +1,7 @@
 // `flagstone sub`: subscribes and prints messages until it is stopped, has seen `-C` of them, or `-W`
 // has passed. With `-i` and `-c` its session is durable: what is published while it is away comes
 // when it is back, and it reconnects by itself. A message counts as received once it has left the
-// process, or is held while the past is printed (`--from`, `replay.ts`). A slow reader of the output
-// slows the broker down.
+// process: a slow reader of the output slows the broker down. `--from` is in `replay.ts`.
 
 import type { AdminClient } from "../../admin/client.ts";
 import { sleep } from "../../base/clock.ts";
@@ -46,7 +45,7 @@ export function createSub(connect: ConnectClient): Command {
       { flags: "-o, --output <format>", doc: "how to print", choices: ["text", "json"] },
       {
         flags: "--from <time>",
-        doc: "first what was stored since then: 1h, 7d or 2026-01-31T12:00:00Z (asks --url)",
+        doc: "first what was stored since then: 1h, 7d or 2026-01-31T12:00:00Z (asks --url; not with -c)",
       },
       ...connectOptions,
       ...targetOptions,
@@ -63,7 +62,7 @@ type Plan = {
   /** Whether a lost connection is made again. */
   readonly reconnects: boolean;
   /** What is printed before. */
-  past: Past | undefined;
+  readonly past: Past | undefined;
 };
 
 async function runSub(input: CommandInput, connect: ConnectClient): Promise<number> {
@@ -94,6 +93,10 @@ function planOf(input: CommandInput): Plan {
   for (const filter of filters) checkTopic(filter, "topic filter", subscriptionFilterFault);
   const client = clientOptionsOf(input);
   const past = pastOf(input, filters);
+  // What is held behind the past is acknowledged, and a kept session would lose it to an early end.
+  if (past !== undefined && (!client.isClean || (client.sessionExpiryS ?? 0) > 0)) {
+    throw cliErrors.usage({ reason: "--from goes with no kept session: take the past by itself" });
+  }
   return { filters, qos: qosOf(options), client, reconnects: !client.isClean, past };
 }
 
@@ -195,7 +198,6 @@ async function readMessages(
       wasConnected = true;
       if (plan.past !== undefined && admin !== undefined) {
         await Promise.race([reader.replay(admin, plan.past), lost]);
-        plan.past = undefined;
       }
       delayMs = reconnectMsFirst;
       await Promise.race([reader.done, lost]);

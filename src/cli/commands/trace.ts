@@ -77,6 +77,8 @@ async function printFrom(
   for (;;) {
     const page = await admin.readTrace({ params: { trace }, query: { after: last } });
     for (const line of page.items) {
+      const lost = line.number - last - 1;
+      if (lost > 0) input.io.error(`${lost} lines came faster than they were read, and are lost\n`);
       input.io.out(lineText(line, formatOf(input)));
       last = line.number;
     }

@@ -29,6 +29,8 @@ export type Peeked = {
 
 /** Damage or a slow disk must not hold up who looks: what was found by then is the answer. */
 const peekMsMax = 10_000;
+/** A page ends with the message that fills it. */
+const peekBytesMax = 8 * 1024 * 1024;
 
 export function peekBacklog(store: Store, clock: Clock, options: PeekOptions): Promise<Peeked> {
   return new Promise((resolve) => {
@@ -45,6 +47,7 @@ class Peek implements SubscriberPort<Subscription> {
   readonly #positions: Map<number, number>;
   readonly #left: Set<number>;
   #subscriber: Subscriber<Subscription> | undefined;
+  #sizeBytes = 0;
   #isOver = false;
 
   constructor(store: Store, clock: Clock, options: PeekOptions, resolve: (peeked: Peeked) => void) {
@@ -66,7 +69,7 @@ class Peek implements SubscriberPort<Subscription> {
   #cancel: () => void = () => undefined;
 
   offer(ttv: DeliverableTtv, matches: readonly Subscription[]): boolean {
-    if (this.#messages.length >= this.#options.countMax) {
+    if (this.#messages.length >= this.#options.countMax || this.#sizeBytes >= peekBytesMax) {
       this.#end(true);
       return false;
     }
@@ -74,6 +77,7 @@ class Peek implements SubscriberPort<Subscription> {
     const choice = chooseDelivery(ttv, matches, this.#options.clientId);
     if (choice === undefined || isExpired(ttv, this.#clock.wallUs())) return true;
     this.#messages.push({ message: keepMessage(ttv), qos: choice.qos, inFlight: false });
+    this.#sizeBytes += ttv.frame.length;
     return true;
   }
 

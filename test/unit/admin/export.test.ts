@@ -274,3 +274,14 @@ describe("an export", () => {
     expect(isOpen.count).toBe(0);
   });
 });
+
+test("each page of an export waits for what has its time and is not applied yet", async () => {
+  const { clock, store, open, until } = machine();
+  const allApplied = vi.spyOn(world.store.inner as LocalStore, "allApplied");
+  const tasks = await open();
+  tasks.begin(store);
+  const { id } = await clock.complete(tasks.start("export", { filter: "a/#" }));
+  await until(tasks, id, "done");
+  expect(allApplied.mock.calls.length).toBeGreaterThanOrEqual(count / 1000);
+  allApplied.mockRestore();
+});

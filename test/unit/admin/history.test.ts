@@ -170,3 +170,22 @@ test("nor what has its time and is not applied yet; a disk that stalls delays it
   const stalled = twoShards([2], () => new Promise(() => undefined));
   expect((await stalled.read()).messages).toEqual([2]);
 });
+
+test("of many shards a few are read at a time", async () => {
+  const clock = new SimClock();
+  const logShards = Array.from({ length: 100 }, (_, shard) => shard);
+  const open = { now: 0, most: 0, all: 0 };
+  const store = {
+    logShards,
+    tail: () => new Map(logShards.map((shard) => [shard, 1])),
+    subscribe: () => {
+      open.all++;
+      open.most = Math.max(open.most, ++open.now);
+      return { atTail: true, close: () => open.now-- };
+    },
+  };
+  const range = { filter: "#", fromUs: 0, toUs: 1, after: undefined };
+  const page = { countMax: 1, bytesMax: 1, show: () => 0 };
+  await clock.complete(readHistory(store as never, clock, { ...range, ...page }));
+  expect(open).toEqual({ now: 0, most: 8, all: 100 });
+});

@@ -393,6 +393,24 @@ test("a trace prints what comes until it is stopped, and ends on the node too", 
   expect([both.code, both.error]).toEqual([2, expect.stringContaining("say what to watch")]);
 });
 
+test("a trace says how many lines came too fast for it", async () => {
+  const paper = createFakeIo({
+    environment: { FLAGSTONE_KEY: world.adminKey, XDG_CONFIG_HOME: folder },
+  });
+  const known = world.traces.list().length;
+  const running = runCli(["trace", "--client", "fast", "--for", "1"], {
+    ...paper,
+    clock: systemClock,
+  });
+  await expect.poll(() => world.traces.list().length).toBe(known + 1);
+  for (let n = 0; n < 700; n++)
+    world.node.tap.ofMessage({ event: "publish", clientId: "fast", facts: {} });
+  await expect.poll(() => paper.stdout()).not.toBe("");
+  paper.signals.emit("SIGINT");
+  expect(await running).toBe(0);
+  expect(paper.stderr()).toContain("200 lines came faster than they were read");
+});
+
 test("a running task shows how much is done and its rate, bytes as people read them", async () => {
   const [task] = world.tasks.list();
   const running = { state: "running", done: 2048, total: 8192, unit: "bytes", ratePerS: 1024 };

@@ -274,6 +274,18 @@ describe("the end", () => {
     await expect(clock.complete(client.closed)).rejects.toMatchObject({ code, kind });
   });
 
+  test.each([
+    [10_000, "ended", 3],
+    [60_000, "CLI_CONNECTION_LOST", 0],
+  ])("QoS 0 behind a broker that stalls for %i ms: %s", async (stallMs, outcome, count) => {
+    const { clock, server, connect } = await world();
+    const client = await connect();
+    clock.schedule(stallMs, server.stall());
+    for (let n = 0; n < 3; n++) await client.publish({ ...out(0), payload: Buffer.alloc(100_000) });
+    expect(await clock.complete(client.end().then(() => "ended", codeOf))).toBe(outcome);
+    expect(server.ofType("publish")).toHaveLength(count);
+  });
+
   test("a broker that breaks the protocol is left and told why", async () => {
     const { clock, server, connect } = await world();
     const client = await connect();

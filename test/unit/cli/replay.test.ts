@@ -163,3 +163,21 @@ test.each([
     vi.unstubAllGlobals();
   }
 });
+
+test.each([["-c"], ["-V", "5", "-x", "60"]])(
+  "--from goes with no kept session: %s",
+  async (...kept) => {
+    const broker = new FakeBroker();
+    const { io, exit } = run(createSub(broker.connect), [
+      "-t",
+      "a",
+      "-i",
+      "me",
+      "--from",
+      "1h",
+      ...kept,
+    ]);
+    expect([await exit, broker.connects]).toEqual([2, []]);
+    expect(io.stderr()).toContain("no kept session");
+  },
+);

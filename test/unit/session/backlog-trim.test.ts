@@ -306,3 +306,17 @@ test("long passes run a few at a time, short ones wait for none, and who leaves 
   await world.advance(2_000);
   expect(got()).toEqual([count, count, 0, count, count, 1]);
 });
+
+test("a look at a backlog of large messages comes in pages of bounded bytes", async () => {
+  const world = await World.start();
+  const s = await world.client("s").connect();
+  await s.subscribe("t");
+  await s.disconnect();
+  for (let n = 0; n < 5; n++) await world.publish("p", "t", "x".repeat(3 * 2 ** 20));
+  const { inspector } = world.sessions;
+  const first = await world.clock.complete(inspector.peek("s", { countMax: 100 }));
+  const rest = await world.clock.complete(
+    inspector.peek("s", { countMax: 100, after: first!.next! }),
+  );
+  expect([first?.messages.length, rest?.messages.length, rest?.next]).toEqual([3, 2, undefined]);
+});
