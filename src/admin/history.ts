@@ -17,7 +17,10 @@ import {
 } from "../store/index.ts";
 import { adminErrors } from "./errors.ts";
 
-export type HistoryStore = Pick<Store, "subscribe" | "tail" | "logShards" | "allApplied">;
+export type HistoryStore = Pick<Store, "subscribe" | "tail" | "logShards" | "allApplied"> & {
+  /** On a cluster: all that was acked before, at any node, is applied here. @throws ADMIN_BEHIND. */
+  readonly reachLogs?: (() => Promise<void>) | undefined;
+};
 
 /** The last message of the page before. */
 export type HistoryPosition = {
@@ -153,7 +156,10 @@ export function countHistory(
  * earlier than the last of a busy one.
  */
 async function settledUs(store: HistoryStore, clock: Clock): Promise<number> {
+  await store.reachLogs?.();
   const lastUs = Math.max(0, ...store.tail().values());
+  // One shard has gone on while another was caught up with.
+  await store.reachLogs?.();
   const applied = store.allApplied?.();
   if (applied === undefined) return lastUs;
   await new Promise<void>((resolve) => {

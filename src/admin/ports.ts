@@ -3,7 +3,7 @@
 import type { Slices } from "../base/index.ts";
 import type { AccessAction, LivePage, TapListener } from "../broker/index.ts";
 import type { GroupInspector, Retained, SessionInspector } from "../session/index.ts";
-import type { Alarm, OwedReaders, ShardNumber, Store, StoreOperator, Ttv } from "../store/index.ts";
+import type { Alarm, OwedReaders, ShardNumber, StoreOperator, Ttv } from "../store/index.ts";
 import type {
   AnswerOf,
   Check,
@@ -14,6 +14,7 @@ import type {
   InputOf,
   Status,
 } from "./contract.ts";
+import type { HistoryStore } from "./history.ts";
 import type { MetricSource } from "./metrics.ts";
 
 export type NodeState = Status["state"];
@@ -146,7 +147,7 @@ export type RunningParts = {
   readonly sessions: SessionInspector;
   readonly sharedGroups: GroupInspector;
   readonly retained: Retained;
-  readonly store: Pick<Store, "subscribe" | "tail" | "logShards">;
+  readonly store: HistoryStore;
   readonly operator: StoreOperator;
   /** Who has a backlog in these shards, at whichever node. Reads all stored sessions. */
   readonly owedIn: (shards: readonly ShardNumber[]) => Promise<OwedReaders>;

@@ -232,14 +232,16 @@ async function evacuateClients({
 
 /** Between two looks at a replica that is being copied. */
 const copyWaitMs = 1_000;
+const behindCodes = ["ADMIN_NO_COPY", "ADMIN_BEHIND", "ADMIN_NO_MAJORITY", "ADMIN_NODE_NOT_READY"];
 
-/** One that has begun goes on when the node has its copies again; a new one is refused. */
+/** One that has begun goes on when the node has caught up; a new one is refused. */
 async function exportPatiently(run: TaskRun): Promise<void> {
   while (!run.isStopped()) {
     try {
       return await exportAll(run);
     } catch (error) {
-      if (!isCodedError(error, "ADMIN_NO_COPY") || run.stored.position === undefined) throw error;
+      const isBehind = isCodedError(error) && behindCodes.includes(error.code);
+      if (!isBehind || run.stored.position === undefined) throw error;
       const { progress } = run.stored;
       if (progress !== undefined) run.onProgress({ ...progress, what: "waiting for a copy" });
       await sleep(run.clock, copyWaitMs);
@@ -258,6 +260,7 @@ async function exportAll(run: TaskRun): Promise<void> {
   let total = stored.progress?.total ?? 0;
   if (stored.position === undefined) {
     total = 0;
+    await messages.reachLogs?.();
     for (const found of countHistory(messages, wanted)) {
       total += found;
       tell("counting", 0, total);
@@ -296,6 +299,7 @@ function viewOf({ messages, operator }: TaskStore, database: string | undefined)
     subscribe: (options) => messages.subscribe(options),
     tail: () => messages.tail(),
     allApplied: () => messages.allApplied?.(),
+    reachLogs: messages.reachLogs,
     logShards: shards?.map(({ number }) => number) ?? messages.logShards,
   };
 }

@@ -19,12 +19,15 @@ import type { Subscription } from "./api.ts";
 import type { SessionContext } from "./context.ts";
 import { chooseDelivery, isExpired } from "./core/choose.ts";
 
+/** `tail`: as far as this node had applied by then. */
+export type Return = { readonly tail: Positions; readonly wallUs: number };
+
 export type Backlog = {
   readonly clientId: string;
   readonly filters: readonly SubscriberFilter<Subscription>[];
   readonly positions: Positions;
-  /** The tail when the client came back: what is later has not waited for it. */
-  readonly until: Positions;
+  /** When the client came back: what is later has not waited for it. */
+  readonly until: Return;
   /** It lies above the cursor, and is sent again from its record. */
   readonly isInFlight: (ref: TtvRef) => boolean;
 };
@@ -44,10 +47,11 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
   readonly #context: SessionContext;
   readonly #backlog: Backlog;
   readonly #done: (trimmed: Trimmed) => void;
-  readonly #subscriber: Subscriber<Subscription>;
+  readonly #until: Map<number, number>;
   readonly #newest: NewestTimes;
   readonly #missed: MissedReport[] = [];
-  readonly #left: Set<number>;
+  readonly #left = new Set<number>();
+  #subscriber: Subscriber<Subscription> | undefined;
   #isOver = false;
   #isClosed = false;
 
@@ -58,15 +62,47 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
     this.#done = done;
     const { store, settings } = context;
     this.#newest = new NewestTimes(settings.backlogMax);
-    this.#left = new Set(store.tail().keys());
-    const { filters, positions } = backlog;
+    this.#until = new Map(backlog.until.tail);
+    if (store.isShared) void this.#beginCaughtUp();
+    else this.#begin();
+  }
+
+  /** What was acked elsewhere before the return has waited too. */
+  async #beginCaughtUp(): Promise<void> {
+    const { store } = this.#context;
+    await Promise.all(store.logShards.map((shard) => this.#reach(shard)));
+    if (this.#isClosed) return;
+    for (const [shard, tailUs] of store.tail()) {
+      const untilUs = Math.min(tailUs, this.#backlog.until.wallUs);
+      this.#until.set(shard, Math.max(untilUs, this.#until.get(shard) ?? 0));
+    }
+    this.#begin();
+  }
+
+  /** As long as it gets on: a shard that is out of reach must not hold up the others. */
+  async #reach(shard: number): Promise<void> {
+    const { store } = this.#context;
+    while (!this.#isClosed) {
+      const beforeUs = store.tail().get(shard);
+      try {
+        return await store.barrier(shard);
+      } catch {
+        if (store.tail().get(shard) === beforeUs) return;
+      }
+    }
+  }
+
+  #begin(): void {
+    const { store } = this.#context;
+    for (const shard of store.tail().keys()) this.#left.add(shard);
+    const { filters, positions } = this.#backlog;
     this.#subscriber = store.subscribe({ filters, positions, port: this, sharesTurns: true });
   }
 
   offer(ttv: DeliverableTtv, matches: readonly Subscription[]): boolean {
     const { clock, trimPlaces } = this.#context;
     const { shard } = ttv.ref;
-    if (ttv.timeUs > (this.#backlog.until.get(shard) ?? 0)) {
+    if (ttv.timeUs > (this.#until.get(shard) ?? 0)) {
       this.reachedTail(shard);
       return true;
     }
@@ -79,7 +115,7 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
   }
 
   moved(shard: number, positionUs: number): void {
-    if (positionUs >= (this.#backlog.until.get(shard) ?? 0)) this.reachedTail(shard);
+    if (positionUs >= (this.#until.get(shard) ?? 0)) this.reachedTail(shard);
   }
 
   missed(report: MissedReport): void {
@@ -98,13 +134,13 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
   wake(): void {
     // Another pass may have been closed within a call of a reader.
     this.#context.clock.soon(() => {
-      if (!this.#isClosed) this.#subscriber.wake();
+      if (!this.#isClosed) this.#subscriber?.wake();
     });
   }
 
   close(): void {
     this.#isClosed = true;
-    this.#subscriber.close();
+    this.#subscriber?.close();
     this.#context.trimPlaces.leave(this);
   }
 

@@ -13,7 +13,6 @@ import type { Clock } from "../base/index.ts";
 import type {
   DeliverableTtv,
   MissedReport,
-  Positions,
   Subscriber,
   SubscriberFilter,
   SubscriberPort,
@@ -22,7 +21,7 @@ import type {
   TtvRun,
 } from "../store/index.ts";
 import type { MessageRun, Subscription } from "./api.ts";
-import { BacklogTrim } from "./backlog-trim.ts";
+import { BacklogTrim, type Return } from "./backlog-trim.ts";
 import { hasRoomForRetained, sourceOfRetained } from "./bodies.ts";
 import type { SessionContext } from "./context.ts";
 import { type Choice, chooseDelivery, chooseRetained, isExpired } from "./core/choose.ts";
@@ -89,7 +88,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   #dropped: number;
   #trim: BacklogTrim | undefined;
   /** Where the backlog ends, until it is trimmed. */
-  #trimUntil: Positions | undefined;
+  #trimUntil: Return | undefined;
   #state: "waiting" | "open" | "stopped" = "waiting";
   #cursorChanged = false;
   #passedForGood = false;
@@ -103,8 +102,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#pumps = new Pump(context.clock, this.#pumpOnce.bind(this));
     this.#cursor = new Map(from.positions);
     this.#dropped = from.dropped;
-    const hasLimit = context.settings.backlogMax < Number.POSITIVE_INFINITY;
-    this.#trimUntil = hasLimit ? context.store.tail() : undefined;
+    if (context.settings.backlogMax === Number.POSITIVE_INFINITY) return;
+    this.#trimUntil = { tail: context.store.tail(), wallUs: context.clock.wallUs() };
   }
 
   /** As it stands now. The positions go on moving. */
@@ -553,7 +552,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   }
 
   /** Before the first delivery of a resumed session: what is above `backlogMax` is passed over. */
-  #startTrim(until: Positions): void {
+  #startTrim(until: Return): void {
     const { host } = this.#parts;
     const backlog = {
       clientId: host.clientId,

@@ -52,14 +52,26 @@ export function runningPartsOf(parts: RunningOf): RunningParts {
   };
 }
 
-/** Each reading of history asks for its end: a replica without its copy would seem whole. */
+/** A replica that lags, or is without its copy, would seem whole to who reads history. */
 function historyAt(member: StoreMember, store: NodeParts["store"]): RunningParts["store"] {
+  const checkCopies = (): void => {
+    const shard = member.outOfDate().find((group) => store.logShards.includes(group));
+    if (shard !== undefined) throw adminErrors.noCopy({ shard, where: "another node" });
+  };
   return {
     subscribe: (options) => store.subscribe(options),
     tail: () => {
-      const shard = member.outOfDate().find((group) => store.logShards.includes(group));
-      if (shard !== undefined) throw adminErrors.noCopy({ shard, where: "another node" });
+      checkCopies();
       return store.tail();
+    },
+    reachLogs: async () => {
+      checkCopies();
+      try {
+        await store.catalogueBarrier?.();
+        await Promise.all(store.logShards.map((shard) => store.barrier(shard)));
+      } catch (error) {
+        throw member.port.explain(error);
+      }
     },
     get logShards() {
       return store.logShards;

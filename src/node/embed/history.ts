@@ -45,6 +45,8 @@ export async function* readHistory(
   options: HistoryOptions,
 ): AsyncGenerator<InsideMessage, void, void> {
   const { fromUs = 0, untilUs = Number.POSITIVE_INFINITY, countMax = Infinity } = options;
+  // What another node has acked was stored before too.
+  if (store.isShared) await calls.track(Promise.all(store.logShards.map((n) => store.barrier(n))));
   // Times are whole numbers.
   const afterUs = Math.min(Math.ceil(fromUs) - 1, Number.MAX_SAFE_INTEGER);
   const readers = [...store.tail()].map(([shard, tailUs]) => {
