@@ -25,6 +25,8 @@ type Call = {
   readonly whole: WholeMessage;
   readonly resolve: () => void;
   readonly reject: (error: Error) => void;
+  /** Of one that has met a refusal: asks the store again. */
+  refusalNow?: () => CodedError | undefined;
 };
 
 export class ProgramPublisher implements PublishOwner {
@@ -42,6 +44,8 @@ export class ProgramPublisher implements PublishOwner {
   /** Calls that this turn may still give to the queue: like a read, a portion goes in whole. */
   #portion = turnMessagesMax;
   #isTurnPlanned = false;
+  /** Of a call that has waited in vain: while it would still be refused, no other waits. */
+  #inVain: Call["refusalNow"];
   #whenIdle: (() => void) | undefined;
 
   constructor({ path, clock, counters, settings }: ProgramPublisherParts) {
@@ -60,13 +64,15 @@ export class ProgramPublisher implements PublishOwner {
     });
   }
 
-  /** Waits `lingerMs` at most. What is not in the log by then ends with `error`. */
+  /** Waits until no call has ended for `lingerMs`. What is not in the log by then ends with `error`. */
   async close(error: Error): Promise<void> {
     const { clock, settings } = this.#parts;
-    if (this.#line.size + this.#taken.size > 0) {
-      const idle = new Promise<void>((resolve) => {
-        this.#whenIdle = resolve;
-      });
+    const idle = new Promise<void>((resolve) => {
+      this.#whenIdle = resolve;
+    });
+    const left = (): number => this.#line.size + this.#taken.size;
+    for (let before = Number.POSITIVE_INFINITY; left() > 0 && left() < before; ) {
+      before = left();
       await settlesWithin(clock, settings.lingerMs, idle);
     }
     while (this.#line.size > 0) this.#line.shift()?.reject(error);
@@ -81,7 +87,9 @@ export class ProgramPublisher implements PublishOwner {
   }
 
   refuse(token: AckToken, _topic: string, error: CodedError): void {
-    this.#finish(token)?.reject(error);
+    const call = this.#finish(token);
+    this.#inVain = call?.refusalNow ?? this.#inVain;
+    call?.reject(error);
   }
 
   blockedChanged(): void {
@@ -100,9 +108,18 @@ export class ProgramPublisher implements PublishOwner {
       const plan = path.planOf(message, isEmpty, undefined);
       const writes = plan !== undefined && plan !== undecided;
       const refusal = writes ? path.refusalOf(message.topic, plan) : undefined;
+      if (this.#inVain?.() === undefined) this.#inVain = undefined;
       // A client would wait for a store that has failed, until its node ends.
-      if (refusal === undefined || mayPass(refusal, true)) this.#queue.add(message, plan, token);
-      else this.refuse(token, message.topic, refusal);
+      if (refusal !== undefined && (this.#inVain !== undefined || !mayPass(refusal, true))) {
+        this.refuse(token, message.topic, refusal);
+        continue;
+      }
+      if (writes && refusal !== undefined) {
+        call.refusalNow = () => path.refusalOf(message.topic, plan);
+        // What the queue holds behind it would be refused with it, whatever group that is for.
+        this.#portion = 0;
+      }
+      this.#queue.add(message, plan, token);
     }
   }
 

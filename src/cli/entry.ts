@@ -79,6 +79,8 @@ if (process.argv[2] === "start") {
 const whileRunning = setInterval(() => undefined, 2 ** 30);
 const exitCode = await runCli(process.argv.slice(2), io);
 clearInterval(whileRunning);
+// From here on a signal ends the process, also where a write blocks its exit.
+for (const signal of ["SIGINT", "SIGTERM"]) process.removeAllListeners(signal);
 if (needsReader) await readerHasAll();
 process.exit(exitCode);
 
@@ -99,9 +101,8 @@ function onOutputError(error: NodeJS.ErrnoException): void {
   process.exit(exitCodes.failed);
 }
 
-/** A pipe takes so much at once; what waits for a slow reader would be lost. A signal ends the wait. */
+/** A pipe takes so much at once; what waits for a slow reader would be lost. */
 async function readerHasAll(): Promise<void> {
-  for (const signal of ["SIGINT", "SIGTERM"]) process.removeAllListeners(signal);
   for (const stream of [process.stdout, process.stderr]) {
     if (stream.writableLength === 0) continue;
     await new Promise<void>((resolve) => stream.write("", () => resolve()));

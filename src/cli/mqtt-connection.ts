@@ -98,7 +98,7 @@ class SocketClient implements MqttClient {
   #isEnding = false;
   #lose: (error: CodedError) => void = () => undefined;
   #accepted: () => void = () => undefined;
-  #whenClosed: () => void = () => undefined;
+  #whenClosed: (error: Error | undefined) => void = () => undefined;
 
   constructor(
     components: ConnectorComponents,
@@ -165,20 +165,25 @@ class SocketClient implements MqttClient {
   async end(): Promise<void> {
     if (this.#isEnding || this.#lost !== undefined) return;
     this.#isEnding = true;
-    const gone = new Promise<void>((resolve) => {
+    const gone = new Promise<Error | undefined>((resolve) => {
       this.#whenClosed = resolve;
     });
     this.#protocol?.disconnect();
     this.#connection?.resume();
     this.#flush();
     this.#connection?.end();
+    const wasBehind = this.#unsentBytes() > 0;
+    const checkReset = async (): Promise<void> => {
+      const error = await gone;
+      if (wasBehind && error !== undefined) throw this.#lostError(reasonOf(error));
+    };
     const isGoneWithin = (ms: number) =>
       new Promise<boolean>((resolve) => {
         const cancel = this.#clock.schedule(ms, () => resolve(false));
         void gone.then(cancel).then(() => resolve(true));
       });
-    if (await isGoneWithin(endWaitMs)) return;
-    if (this.#unsentBytes() > 0 && (await isGoneWithin(unsentWaitMs))) return;
+    if (await isGoneWithin(endWaitMs)) return checkReset();
+    if (this.#unsentBytes() > 0 && (await isGoneWithin(unsentWaitMs))) return checkReset();
     const unsentBytes = this.#unsentBytes();
     this.#connection?.destroy();
     await gone;
@@ -227,7 +232,7 @@ class SocketClient implements MqttClient {
       },
       onDrain: () => this.#sendWaiting(),
       onClose: (error) => {
-        this.#whenClosed();
+        this.#whenClosed(error);
         if (this.#isEnding) return;
         this.#protocol?.transportClosed();
         const why = error === undefined ? "closed by the other side" : reasonOf(error);

@@ -96,6 +96,8 @@ export class LineWriter {
   readonly #waiting: string[] = [];
   #waitingBytes = 0;
   #droppedCount = 0;
+  /** Of the write that is under way. */
+  #calledMs = Number.POSITIVE_INFINITY;
   #writing: Promise<void> | undefined;
 
   /** `onDropped` is called when lines get through again. */
@@ -121,8 +123,9 @@ export class LineWriter {
     await this.#writing;
   }
 
-  /** One try, for the last moment of a process. */
+  /** One try, for the last moment of a process; none where a write has not come back for long. */
   flush(): void {
+    if (this.#clock.elapsedMs() - this.#calledMs > retryMs) return;
     try {
       writeSync(this.#fd, this.#waiting.splice(0).join(""));
     } catch {
@@ -134,7 +137,9 @@ export class LineWriter {
     while (this.#waiting.length > 0) {
       const lines = this.#waiting.splice(0);
       const bytes = Buffer.from(lines.join(""));
+      this.#calledMs = this.#clock.elapsedMs();
       const isWritten = await this.#writeAll(bytes);
+      this.#calledMs = Number.POSITIVE_INFINITY;
       this.#waitingBytes -= bytes.length;
       const count = this.#droppedCount;
       this.#droppedCount = isWritten ? 0 : count + lines.length;

@@ -46,7 +46,7 @@ export function createTotals({
     unackedCopies: new UnackedCopies(settings, counters),
     inFlightTotal: new InFlightTotal(settings.inflightTotalMax, clock, counters),
     bodies: new RecentBodies(settings.recentBodyBytesMax, counters),
-    trimPlaces: new TrimPlaces(settings.backlogMax),
+    trimPlaces: new TrimPlaces(settings.backlogMax, counters),
   };
 }
 

@@ -115,6 +115,7 @@ export function createSessionCounters() {
     peersUnanswered: "nodes that did not say in time which client ids they use",
     sessionsExpired: "durable sessions removed because their expiry passed",
     sessionsRemoved: "durable sessions removed, for whatever reason",
+    backlogPassesWaited: "clients whose pass for backlogMax waited for those of others",
     largeSessionsWaited: "connects and ends of sessions with many filters that waited for others",
     usersRefused: "connections refused because the client id belongs to another user",
     sessionsOfUserFull: "durable sessions not made because their user has too many",

@@ -1,6 +1,6 @@
 // What the program around publishes keeps its order, and waits for room, as a client's messages do.
 
-import { expect, onTestFinished, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { turnMessagesMax } from "../../src/broker/portions.ts";
 import { frameOf, type PublishOptions } from "../../src/node/embed/message.ts";
 import { nodeErrors } from "../../src/node/errors.ts";
@@ -73,6 +73,32 @@ test("what has waited in vain is refused, at QoS 0 too, and the next waits no mo
   await world.advance();
   expect(outcomes).toEqual([quota.code, quota.code, "fine", quota.code]);
   expect(heard()).toEqual(["m2"]);
+});
+
+test("a full group costs calls for others one wait, and none of them; with room it is waited for again", async () => {
+  const { world, publish, outcomes } = await start();
+  let isFull = true;
+  const refusalOf = (topic?: string) => (isFull && topic === "kept/full" ? quota : undefined);
+  vi.spyOn(world.store, "refusalOf").mockImplementation(refusalOf);
+  vi.spyOn(world.store, "onceWritable").mockReturnValue(() => undefined);
+  for (const name of ["full", "other", "full", "other"]) publish(`kept/${name}`);
+  await world.advance(15_500);
+  expect(outcomes).toEqual([quota.code, "fine", quota.code, "fine"]);
+  for (isFull of [false, true]) {
+    publish(isFull ? "kept/full" : "kept/other");
+    await world.advance(1000);
+  }
+  expect(outcomes.slice(4)).toEqual(["fine"]);
+});
+
+test("a close waits as long as calls get on", async () => {
+  const { world, publisher, publish, outcomes } = await start({
+    settings: { publishesMax: 10 },
+    syncMs: 1500,
+  });
+  for (let left = 2000; left > 0; left--) publish("kept/a");
+  await world.clock.complete(publisher.close(nodeErrors.closed()));
+  expect(outcomes).toEqual(Array(2000).fill("fine"));
 });
 
 test("a store that has failed is not waited for", async () => {

@@ -136,7 +136,7 @@ async function endFailed(node: RunningNode, error: CodedError, io: Io): Promise<
 function loggerFor(settings: Settings, io: Io): LauncherLogger {
   const { level, format } = settings.logger;
   const writer = new LineWriter(2, io.clock, (count) =>
-    logger.warn("node.log_lines_dropped", { count }),
+    logger.error("node.log_lines_dropped", { count }),
   );
   io.atExit?.(() => writer.flush());
   const chosen = format === "auto" ? (io.isTerminal ? "pretty" : "json") : format;

@@ -5,13 +5,16 @@
 const timesMax = 2_000_000;
 
 type Pass = { wake(): void };
+type Counters = { backlogPassesWaited: number };
 
 export class TrimPlaces {
   readonly #max: number;
+  readonly #counters: Counters;
   readonly #running = new Set<Pass>();
   readonly #line = new Set<Pass>();
 
-  constructor(backlogMax: number) {
+  constructor(backlogMax: number, counters: Counters) {
+    this.#counters = counters;
     this.#max = Math.max(1, Math.floor(timesMax / backlogMax));
   }
 
@@ -19,6 +22,7 @@ export class TrimPlaces {
   take(pass: Pass): boolean {
     if (this.#running.has(pass)) return true;
     const isFree = this.#running.size < this.#max;
+    if (!isFree && !this.#line.has(pass)) this.#counters.backlogPassesWaited++;
     (isFree ? this.#running : this.#line).add(pass);
     return isFree;
   }

@@ -286,6 +286,17 @@ describe("the end", () => {
     expect(server.ofType("publish")).toHaveLength(count);
   });
 
+  test("QoS 0 that waits when the connection is reset has not gone", async () => {
+    const { clock, network, server, connect } = await world();
+    const client = await connect();
+    server.stall();
+    await client.publish({ ...out(0), payload: Buffer.alloc(300_000) });
+    clock.schedule(1000, () => network.reset());
+    await expect(clock.complete(client.end())).rejects.toMatchObject({
+      code: "CLI_CONNECTION_LOST",
+    });
+  });
+
   test("a broker that breaks the protocol is left and told why", async () => {
     const { clock, server, connect } = await world();
     const client = await connect();

@@ -299,6 +299,7 @@ test("long passes run a few at a time, short ones wait for none, and who leaves 
   }
   const got = () => clients.map((client) => client.peek().length);
   expect(got()).toEqual([count, count, 0, 0, 0, 1]);
+  expect(world.sessions.counters.backlogPassesWaited).toBe(3);
   const [first] = leave.mock.calls[0] ?? [];
   leave.mockRestore();
   await clients[2]?.drop();
