@@ -81,8 +81,10 @@ test("a full group costs calls for others one wait, and none of them; with room 
   const refusalOf = (topic?: string) => (isFull && topic === "kept/full" ? quota : undefined);
   vi.spyOn(world.store, "refusalOf").mockImplementation(refusalOf);
   vi.spyOn(world.store, "onceWritable").mockReturnValue(() => undefined);
-  for (const name of ["full", "other", "full", "other"]) publish(`kept/${name}`);
-  await world.advance(15_500);
+  for (const waitMs of [15_500, 500]) {
+    for (const name of ["full", "other"]) publish(`kept/${name}`);
+    await world.advance(waitMs);
+  }
   expect(outcomes).toEqual([quota.code, "fine", quota.code, "fine"]);
   for (isFull of [false, true]) {
     publish(isFull ? "kept/full" : "kept/other");
@@ -92,12 +94,15 @@ test("a full group costs calls for others one wait, and none of them; with room 
 });
 
 test("a close waits as long as calls get on", async () => {
-  const { world, publisher, publish, outcomes } = await start({
-    settings: { publishesMax: 10 },
-    syncMs: 1500,
-  });
+  const { world, publisher, publish, outcomes } = await start({ settings: { publishesMax: 10 } });
+  world.store.keepsAnswers = true;
   for (let left = 2000; left > 0; left--) publish("kept/a");
-  await world.clock.complete(publisher.close(nodeErrors.closed()));
+  const closed = publisher.close(nodeErrors.closed());
+  for (let left = 10; left > 0; left--) {
+    await world.advance(3000);
+    for (const { commit } of world.store.kept.splice(0)) commit();
+  }
+  await world.clock.complete(closed);
   expect(outcomes).toEqual(Array(2000).fill("fine"));
 });
 
