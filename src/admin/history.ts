@@ -6,7 +6,8 @@
 // Bounded: items and bytes of a page, over all shards, and time; one message is always taken, whatever
 // its size. A reader that is slow ends the query with what is certain so far.
 
-import { type Clock, sleep } from "../base/index.ts";
+import { type Clock, settlesWithin, sleep } from "../base/index.ts";
+import { keepMessage } from "../session/index.ts";
 import {
   countTtvs,
   type DeliverableTtv,
@@ -161,11 +162,7 @@ async function settledUs(store: HistoryStore, clock: Clock): Promise<number> {
   // One shard has gone on while another was caught up with.
   await store.reachLogs?.();
   const applied = store.allApplied?.();
-  if (applied === undefined) return lastUs;
-  await new Promise<void>((resolve) => {
-    const cancel = clock.schedule(appliedMsMax, resolve);
-    void applied.then(() => resolve()).then(cancel);
-  });
+  if (applied !== undefined) await settlesWithin(clock, appliedMsMax, applied);
   return lastUs;
 }
 
@@ -195,7 +192,7 @@ class Earliest {
     const { found } = this;
     const { countMax, bytesMax } = this.#limits;
     const at = found.findLastIndex((other) => isBefore(other, position)) + 1;
-    found.splice(at, 0, { timeUs: position.timeUs, shard: position.shard, ttv: copyOf(ttv) });
+    found.splice(at, 0, { timeUs: position.timeUs, shard: position.shard, ttv: keepMessage(ttv) });
     this.#sizeBytes += ttv.frame.length;
     while (found.length > 1 && (found.length > countMax || this.#sizeBytes > bytesMax)) {
       const { timeUs, shard, ttv: left } = found.pop() as Found;
@@ -207,12 +204,6 @@ class Earliest {
 
 function isBefore(one: HistoryPosition, other: HistoryPosition): boolean {
   return (one.timeUs - other.timeUs || one.shard - other.shard) < 0;
-}
-
-function copyOf(ttv: Ttv): Ttv {
-  const { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset } = ttv;
-  const frame = Buffer.from(ttv.frame);
-  return { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset, frame };
 }
 
 type Position = Pick<HistoryQuery<unknown>, "after" | "fromUs">;

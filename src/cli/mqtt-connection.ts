@@ -14,6 +14,7 @@ import {
   isCodedError,
   type Network,
   nodeNetwork,
+  settlesWithin,
   systemClock,
 } from "../base/index.ts";
 import {
@@ -173,21 +174,14 @@ class SocketClient implements MqttClient {
     this.#flush();
     this.#connection?.end();
     const wasBehind = this.#unsentBytes() > 0;
-    const checkReset = async (): Promise<void> => {
-      const error = await gone;
-      if (wasBehind && error !== undefined) throw this.#lostError(reasonOf(error));
-    };
-    const isGoneWithin = (ms: number) =>
-      new Promise<boolean>((resolve) => {
-        const cancel = this.#clock.schedule(ms, () => resolve(false));
-        void gone.then(cancel).then(() => resolve(true));
-      });
-    if (await isGoneWithin(endWaitMs)) return checkReset();
-    if (this.#unsentBytes() > 0 && (await isGoneWithin(unsentWaitMs))) return checkReset();
-    const unsentBytes = this.#unsentBytes();
-    this.#connection?.destroy();
-    await gone;
-    if (unsentBytes > 0) throw this.#lostError(`it has not taken the last ${unsentBytes} bytes`);
+    const isGone =
+      (await settlesWithin(this.#clock, endWaitMs, gone)) ||
+      (this.#unsentBytes() > 0 && (await settlesWithin(this.#clock, unsentWaitMs, gone)));
+    const leftBytes = isGone ? 0 : this.#unsentBytes();
+    if (!isGone) this.#connection?.destroy();
+    const error = await gone;
+    if (leftBytes > 0) throw this.#lostError(`it has not taken the last ${leftBytes} bytes`);
+    if (isGone && wasBehind && error !== undefined) throw this.#lostError(reasonOf(error));
   }
 
   // -------------------------------------------------------------- the connection

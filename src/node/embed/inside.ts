@@ -45,8 +45,7 @@ export interface Inside {
   ): Promise<InsideSubscription>;
   /**
    * Stored messages that match, oldest first. Only what somebody durable wanted was stored.
-   * @throws TOPIC_FILTER_INVALID; at
-   * a member of a cluster an error of kind `retry` where it cannot catch up.
+   * @throws TOPIC_FILTER_INVALID; on a cluster an error of kind `retry` where it cannot catch up.
    */
   history(filter: string, options?: HistoryOptions): InsideHistory;
   /** The retained message of a topic. */
