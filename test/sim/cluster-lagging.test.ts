@@ -5,6 +5,8 @@ import { readHistory } from "../../src/admin/history.ts";
 import { sleep } from "../../src/base/index.ts";
 import { runningPartsOf } from "../../src/node/admin/running.ts";
 import type { SecurityFace } from "../../src/node/assemble.ts";
+import { Calls } from "../../src/node/embed/calls.ts";
+import { readHistory as readInside } from "../../src/node/embed/history.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
 
@@ -49,6 +51,21 @@ test("its history has all that was acked before, or is refused", async () => {
   for (const each of [a, b]) each.die("kill");
   await clock.advance(5_000);
   await expect(historyAt(c)).rejects.toMatchObject({ code: "ADMIN_NO_MAJORITY" });
+});
+
+test("so is the history of a program inside it", async () => {
+  const { clock, c } = await lagging();
+  const parts = { store: c.parts!.store, clock, calls: new Calls(), lost: () => undefined };
+  const read = async (): Promise<number> => {
+    let found = 0;
+    for await (const _ of readInside(parts, "t", {})) found++;
+    return found;
+  };
+  let found: number | undefined;
+  for (let tries = 0; found === undefined && tries < 10; tries++) {
+    found = await clock.complete(read()).catch(() => undefined);
+  }
+  expect(found).toBe(count);
 });
 
 test("backlogMax counts what it has yet to apply", async () => {

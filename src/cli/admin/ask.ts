@@ -132,55 +132,65 @@ type PageQuery = { readonly limit: number; readonly after?: string };
 
 const pageItemsMax = 1000;
 
-/** The items of each page, to the end. */
-async function* eachPage<T>(read: (query: PageQuery) => Promise<Page<T>>) {
-  let page = await read({ limit: pageItemsMax });
-  for (; page.next !== undefined; page = await read({ limit: pageItemsMax, after: page.next })) {
-    yield page.items;
+/** What is known of a list behind the pages that were read. */
+type ListEnd = Omit<Page<never>, "items">;
+
+function wantedOf({ options }: Pick<CommandInput, "options">): number {
+  if (options.isOn("all")) return Number.POSITIVE_INFINITY;
+  return options.whole("limit", "--limit", [1, 1_000_000]) ?? 100;
+}
+
+/** The items of each page, until `wanted` are read or the list ends. */
+class Pager<T> implements AsyncIterable<readonly T[]> {
+  end: ListEnd = {};
+  readonly #wanted: number;
+  readonly #read: (query: PageQuery) => Promise<Page<T>>;
+
+  constructor(wanted: number, read: (query: PageQuery) => Promise<Page<T>>) {
+    this.#wanted = wanted;
+    this.#read = read;
   }
-  yield page.items;
+
+  async *[Symbol.asyncIterator](): AsyncGenerator<readonly T[]> {
+    for (let left = this.#wanted; left > 0; ) {
+      const [limit, after] = [Math.min(pageItemsMax, left), this.end.next];
+      const page = await this.#read(after === undefined ? { limit } : { limit, after });
+      this.end = { next: page.next, total: page.total ?? this.end.total, totalIs: page.totalIs };
+      yield page.items;
+      left = page.next === undefined ? 0 : left - page.items.length;
+    }
+  }
 }
 
 /** Pages until the limit is reached, or to the end with `--all`. */
 export async function pages<T>(
-  { options }: Pick<CommandInput, "options">,
+  input: Pick<CommandInput, "options">,
   read: (query: PageQuery) => Promise<Page<T>>,
 ): Promise<Page<T>> {
-  const isAll = options.isOn("all");
-  const wanted = isAll
-    ? Number.POSITIVE_INFINITY
-    : (options.whole("limit", "--limit", [1, 1_000_000]) ?? 100);
+  const pager = new Pager(wantedOf(input), read);
   const items: T[] = [];
-  let next: string | undefined;
-  let total: number | undefined;
-  let totalIs: TotalIs | undefined;
-  do {
-    const limit = Math.min(pageItemsMax, wanted - items.length);
-    const page = await read(next === undefined ? { limit } : { limit, after: next });
-    items.push(...page.items);
-    next = page.next;
-    total = page.total ?? total;
-    totalIs = page.totalIs;
-  } while (next !== undefined && items.length < wanted);
-  return {
-    items,
-    ...(next === undefined ? {} : { next }),
-    ...(total === undefined ? {} : { total }),
-    ...(totalIs === undefined ? {} : { totalIs }),
-  };
+  for await (const some of pager) items.push(...some);
+  return { items, ...pager.end };
 }
 
-/** `pages` of a list with `countOption`. What was read tells more than a count that stopped before. */
+/** `pages` of a list with `countOption`. */
 export async function countedPages<T>(
   input: Pick<CommandInput, "options">,
   read: (query: PageQuery & { readonly count: CountWish }) => Promise<Page<T>>,
 ): Promise<Page<T>> {
-  const { options } = input;
-  const count = options.isOn("all") ? "none" : options.isOn("count") ? "exact" : "bounded";
-  const page = await pages(input, (query) => read({ ...query, count }));
-  const { items, next, total = 0 } = page;
-  if (next === undefined) return { items, total: items.length, totalIs: "exact" };
-  return items.length > total ? { items, next, total: items.length, totalIs: "atLeast" } : page;
+  const { items, ...end } = await pages(input, (query) => read({ ...query, count: wishOf(input) }));
+  return { items, ...counted(items.length, end) };
+}
+
+function wishOf({ options }: Pick<CommandInput, "options">): CountWish {
+  return options.isOn("all") ? "none" : options.isOn("count") ? "exact" : "bounded";
+}
+
+/** What was read tells more than a count that stopped before. */
+function counted(count: number, end: ListEnd): ListEnd {
+  const { next, total = 0 } = end;
+  if (next === undefined) return { total: count, totalIs: "exact" };
+  return count > total ? { next, total: count, totalIs: "atLeast" } : end;
 }
 
 type MessageList<T> = {
@@ -191,23 +201,20 @@ type MessageList<T> = {
   readonly missed?: () => PageMissed | undefined;
 };
 
-/** `countedPages`, shown. With `--all` a page at a time: payloads may be more than memory. */
-export async function showMessages<T>(
+/** `countedPages`, shown a page at a time: payloads may be more than memory. */
+export function showMessages<T>(
   input: CommandInput,
   { read, columns, what, missed }: MessageList<T>,
-): Promise<Shown | AsyncIterable<string>> {
-  if (!input.options.isOn("all")) {
-    const page = await countedPages(input, read);
-    const table = (): string => pageTable(page, columns, what) + missedLine(missed?.());
-    return { value: { ...page, missed: missed?.() }, table };
-  }
+): AsyncIterable<string> {
+  const pager = new Pager(wantedOf(input), (query) => read({ ...query, count: wishOf(input) }));
   return printedPages(formatOf(input), {
-    pages: eachPage((query) => read({ ...query, count: "none" })),
+    pages: pager,
     columns,
-    end: (total) => ({
-      value: { total, totalIs: "exact", missed: missed?.() },
-      table: (total === 0 ? `no ${what}\n` : "") + missedLine(missed?.()),
-    }),
+    end: (count) => {
+      const end = counted(count, pager.end);
+      const table = lineBelow(count, end, what) + missedLine(missed?.());
+      return { value: { ...end, missed: missed?.() }, table };
+    },
   });
 }
 
@@ -215,14 +222,17 @@ const totalWords = { exact: "", moreThan: "more than ", atLeast: "at least " } a
 
 /** A table with what it leaves out below. */
 export function pageTable<T>(page: Page<T>, columns: readonly Column<T>[], what: string): string {
-  const { items, next, total, totalIs = "exact" } = page;
-  if (items.length === 0)
-    return next === undefined ? `no ${what}\n` : `none so far; more with --all\n`;
-  const table = tableOf(items, columns);
+  const { items } = page;
+  return (items.length === 0 ? "" : tableOf(items, columns)) + lineBelow(items.length, page, what);
+}
+
+function lineBelow(count: number, end: ListEnd, what: string): string {
+  const { next, total, totalIs = "exact" } = end;
+  if (count === 0) return next === undefined ? `no ${what}\n` : "none so far; more with --all\n";
   // A walk may have met the last one before its end.
-  if (next === undefined || (totalIs === "exact" && items.length === total)) return table;
+  if (next === undefined || (totalIs === "exact" && count === total)) return "";
   const of = total === undefined ? "more" : `${totalWords[totalIs]}${grouped(total)}`;
-  return `${table}${grouped(items.length)} of ${of} ${what}; the rest with --all\n`;
+  return `${grouped(count)} of ${of} ${what}; the rest with --all\n`;
 }
 
 // ---------------------------------------------------------------- arguments

@@ -145,6 +145,7 @@ test.each([
     () => run(createSub(new FakeBroker().connect), ["-t", "t", "--from", "1h", "-C", "9"]),
   ],
   ["history --all", () => run(history, ["t", "--all", "-o", "json"])],
+  ["history --limit", () => run(history, ["t", "--limit", "5000", "-o", "json"])],
 ])("%s asks for no more pages than its reader takes", async (_name, start) => {
   let asked = 0;
   vi.stubGlobal("fetch", async () =>
@@ -159,6 +160,24 @@ test.each([
     goOn();
     expect([await exit, asked]).toEqual([0, 9]);
     expect(io.stdout().match(/^m$|"m"/gm)).toHaveLength(9);
+  } finally {
+    vi.unstubAllGlobals();
+  }
+});
+
+test("--watch asks again only when its reader has taken the last answer", async () => {
+  const fetch = vi.fn(async () => Response.json({ items: [stored("m")] }));
+  vi.stubGlobal("fetch", fetch);
+  try {
+    const { io, exit } = run(history, ["t", "--watch", "1"]);
+    const goOn = io.stall();
+    await vi.waitFor(() => expect(io.stdout()).not.toBe(""));
+    await io.clock.advance(5000);
+    expect(fetch).toHaveBeenCalledTimes(1);
+    goOn();
+    await vi.waitFor(() => expect(fetch).toHaveBeenCalledTimes(2));
+    io.signals.emit("SIGINT");
+    expect(await exit).toBe(0);
   } finally {
     vi.unstubAllGlobals();
   }
