@@ -79,8 +79,13 @@ export type TopicRights = (action: AccessAction, topic: string) => boolean;
 export interface AccessControl {
   /** By name. */
   users(): readonly UserInfo[];
-  /** @throws BROKER_USERS_INVALID. */
-  putUser(name: string, password: string, isScram: boolean): Promise<void>;
+  /** False: not as expected, and nothing has changed. @throws BROKER_USERS_INVALID. */
+  putUser(
+    name: string,
+    password: string,
+    isScram: boolean,
+    expect?: "known" | "new",
+  ): Promise<boolean>;
   /** False: there was none. */
   removeUser(name: string): Promise<boolean>;
   rules(): string;
@@ -140,6 +145,17 @@ export interface ClusterPort {
   explain(error: unknown): unknown;
 }
 
+/**
+ * For an order that decides by what it reads: each resolves when all that was acked before, at any
+ * node, is applied here. @throws ADMIN_BEHIND, ADMIN_NO_MAJORITY, ADMIN_NO_COPY.
+ */
+export interface ReachPort {
+  /** Sessions and retained messages; with a client id only what its session is among. */
+  states(clientId?: string): Promise<void>;
+  /** Messages, generations and holds; of one database, or of all. */
+  logs(database?: string): Promise<void>;
+}
+
 /** What there is once a node is ready. */
 export type RunningParts = {
   readonly clients: ClientsPort;
@@ -157,6 +173,8 @@ export type RunningParts = {
   readonly access: AccessControl;
   /** Of a member of a cluster; what such a node does not serve throws ADMIN_NOT_SERVED. */
   readonly cluster?: ClusterPort;
+  /** Of a member of a cluster. */
+  readonly reach?: ReachPort;
   /** Resolves when the message is durable, where that is asked for. */
   publish(message: OutgoingMessage): Promise<void>;
 };

@@ -12,7 +12,7 @@ import type {
 import type { Task } from "./contract.ts";
 import { type ExportPosition, type ExportStore, exportMessages } from "./export.ts";
 import { countHistory } from "./history.ts";
-import type { DoorPort } from "./ports.ts";
+import type { DoorPort, ReachPort } from "./ports.ts";
 
 export type TaskKind = Exclude<Task["kind"], "move">;
 
@@ -38,6 +38,7 @@ export type TaskStore = {
     "shards" | "generations" | "dropUntil" | "verify" | "compact" | "repack"
   >;
   readonly messages: ExportStore;
+  readonly reach?: ReachPort | undefined;
   /** @throws ADMIN_NOT_SERVED at a store node. */
   readonly door: () => DoorPort;
 };
@@ -80,10 +81,34 @@ export type TaskRun = {
 /** Ends early, without an error, when it is stopped. */
 export function workOff(run: TaskRun): Promise<void> {
   const { kind } = run.stored;
-  if (kind === "export") return exportPatiently(run);
-  if (kind === "drop") return dropGenerations(run);
+  if (kind === "export") return patiently(run, exportAll, () => run.stored.position !== undefined);
+  if (kind === "drop")
+    return patiently(run, dropGenerations, () => run.stored.progress !== undefined);
   if (kind === "evacuate") return evacuateClients(run);
   return eachShard(run, kind);
+}
+
+/** Between two looks at a replica that is being copied. */
+const copyWaitMs = 1_000;
+const behindCodes = ["ADMIN_NO_COPY", "ADMIN_BEHIND", "ADMIN_NO_MAJORITY", "ADMIN_NODE_NOT_READY"];
+
+/** One that has begun goes on when the node has caught up; a new one is refused. */
+async function patiently(
+  run: TaskRun,
+  work: (run: TaskRun) => Promise<void>,
+  hasBegun: () => boolean,
+): Promise<void> {
+  while (!run.isStopped()) {
+    try {
+      return await work(run);
+    } catch (error) {
+      const isBehind = isCodedError(error) && behindCodes.includes(error.code);
+      if (!isBehind || !hasBegun()) throw error;
+      const { progress } = run.stored;
+      if (progress !== undefined) run.onProgress({ ...progress, what: "waiting for a copy" });
+      await sleep(run.clock, copyWaitMs);
+    }
+  }
 }
 
 /** What the work of a kind counts, for a task that has not told anything yet. */
@@ -169,6 +194,7 @@ async function dropGenerations(run: TaskRun): Promise<void> {
   const { stored, store, clock, isStopped, onProgress, save } = run;
   const { database = "messages", untilUs = 0, force = false } = stored.options;
   const { operator } = store;
+  await store.reach?.logs(database);
   const all = () => operator.shards(database).flatMap(({ number }) => operator.generations(number));
   const left = () =>
     all().filter(({ state, toUs }) => state === "sealed" && (toUs ?? 0) <= untilUs);
@@ -229,25 +255,6 @@ async function evacuateClients({
 }
 
 // ---------------------------------------------------------------- exporting
-
-/** Between two looks at a replica that is being copied. */
-const copyWaitMs = 1_000;
-const behindCodes = ["ADMIN_NO_COPY", "ADMIN_BEHIND", "ADMIN_NO_MAJORITY", "ADMIN_NODE_NOT_READY"];
-
-/** One that has begun goes on when the node has caught up; a new one is refused. */
-async function exportPatiently(run: TaskRun): Promise<void> {
-  while (!run.isStopped()) {
-    try {
-      return await exportAll(run);
-    } catch (error) {
-      const isBehind = isCodedError(error) && behindCodes.includes(error.code);
-      if (!isBehind || run.stored.position === undefined) throw error;
-      const { progress } = run.stored;
-      if (progress !== undefined) run.onProgress({ ...progress, what: "waiting for a copy" });
-      await sleep(run.clock, copyWaitMs);
-    }
-  }
-}
 
 /** Counts first, once: what streams hold says little of a filter and a range of time. */
 async function exportAll(run: TaskRun): Promise<void> {

@@ -220,3 +220,12 @@ export interface WriteAheadLog {
   close(): Promise<void>;
   [Symbol.asyncDispose](): Promise<void>;
 }
+
+const segmentShare = 1 / 32;
+const segmentBytesMin = 1024 * 1024;
+
+/** Segments in a small volume or quota are smaller, so that two dozen of them have room. */
+export function segmentBytesOf(wantedBytes: number, roomBytes: number): number {
+  const share = Math.floor((roomBytes * segmentShare) / segmentBytesMin) * segmentBytesMin;
+  return Math.min(wantedBytes, Math.max(segmentBytesMin, share));
+}

@@ -4,7 +4,7 @@
 import type { AdminSettings } from "../admin/index.ts";
 import { type DiskSpace, joinPath } from "../base/index.ts";
 import { type BrokerSettings, brokerSettingsDefault } from "../broker/index.ts";
-import { defaultLogSettings, type LogSettings } from "../log/index.ts";
+import { defaultLogSettings, type LogSettings, segmentBytesOf } from "../log/index.ts";
 import { type Qos, reason, serverConnectionSettingsDefault } from "../mqtt/index.ts";
 import { type SessionSettings, sessionSettingsDefault } from "../session/index.ts";
 import {
@@ -34,16 +34,8 @@ export function dataPaths(dataDir: string): DataPaths {
  */
 const recordSpareBytes = 1024 * 1024;
 
-/** Segments of a small volume are smaller, so that two dozen of them have room. */
-const segmentShare = 1 / 32;
-const segmentBytesMin = 1024 * 1024;
 /** A quarter of the least that `log.keep` takes. */
 const keptSegmentStepBytes = 256 * 1024;
-
-function segmentBytesOf(wantedBytes: number, totalBytes: number): number {
-  const share = Math.floor((totalBytes * segmentShare) / segmentBytesMin) * segmentBytesMin;
-  return Math.min(wantedBytes, Math.max(segmentBytesMin, share));
-}
 
 /** Of a member. The log goes by whole segments: in one or two, nothing of it could be kept. */
 export function memberLogSettings(

@@ -56,14 +56,7 @@ export async function prepareServing(
   const { exchanges = [], memoryBytes = () => 0 } = components;
   const { meta } = store;
   const isShared = nodes !== undefined;
-  const security = await openSecurity(settings, {
-    clock,
-    random,
-    logger,
-    meta,
-    exchanges,
-    isShared,
-  });
+  const security = await openSecurity(settings, { clock, random, logger, meta, exchanges });
   closer.defer(() => security.close());
   const hooks = phase === undefined ? {} : { phase };
   const broker = createBroker(brokerSettings(settings), {

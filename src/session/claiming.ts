@@ -115,6 +115,7 @@ export class Claiming {
     const { context, wills } = this.#parts;
     const { keys } = stored;
     if (context.store.isShared) await this.#reachLogs(stored);
+    const cursor = livingCursor(stored, context.store.logShards);
     await context.groups.resolve(request.clientId, stored.inFlight);
     const claim = this.#claimRecord(request, stored.incarnation);
     const reservation = this.#createReservation(link, this.#inheritedIds(stored));
@@ -136,7 +137,7 @@ export class Claiming {
     const epoch = await this.#claim(request.clientId, { writes, guards });
     reservation.committed(ids);
     context.counters.sessionsResumed++;
-    const session = this.#session(request, link, { ...stored, claim, epoch }, reservation);
+    const session = this.#session(request, link, { ...stored, cursor, claim, epoch }, reservation);
     return { session, marked: fire?.marked };
   }
 
@@ -238,4 +239,12 @@ export class Claiming {
 
 function willWrite({ will }: ConnectRequest, keys: SessionKeys): MapWrite {
   return { key: keys.will, value: will && encodeWill(will) };
+}
+
+/** Without the shards of dropped databases, unless something of them is in flight. */
+function livingCursor({ cursor, inFlight }: StoredSession, shards: readonly number[]) {
+  if (cursor.size <= shards.length) return cursor;
+  const refs = logRefsOf(inFlight.map(({ record }) => record.source));
+  const living = new Set([...shards, ...refs.map(({ shard }) => shard)]);
+  return new Map([...cursor].filter(([shard]) => living.has(shard)));
 }

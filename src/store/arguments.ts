@@ -2,7 +2,7 @@
 // types may give anything, and what the log takes must be read again as it was meant: by every later
 // start, and beside the TTVs of others in one block.
 //
-// Every message passes here: nothing is allocated unless it is refused.
+// Every message passes here: no check allocates unless it refuses.
 
 import type { CodedError } from "../base/index.ts";
 import type { AppendRequest, AppendRun, PublisherClaim, RunExpiry } from "./api.ts";
@@ -17,6 +17,20 @@ export function isText(value: unknown): value is string {
   return typeof value === "string" && value.isWellFormed();
 }
 
+/** What is learned of topics is walked by recursion. */
+const topicLevelsMax = 1024;
+
+function isTopic(value: unknown): boolean {
+  if (!isText(value)) return false;
+  return value.length < topicLevelsMax || levelsOf(value) <= topicLevelsMax;
+}
+
+function levelsOf(topic: string): number {
+  let levels = 1;
+  for (let at = topic.indexOf("/"); at >= 0; at = topic.indexOf("/", at + 1)) levels++;
+  return levels;
+}
+
 export function isWhole(value: unknown): value is number {
   return Number.isSafeInteger(value) && (value as number) >= 0;
 }
@@ -27,6 +41,7 @@ export function invalid(argument: string, wanted: keyof typeof wants): CodedErro
 
 const wants = {
   text: "a string without half a surrogate pair",
+  topic: "a string of 1,024 levels at most, without half a surrogate pair",
   whole: "a whole number from 0 to 2^53 - 1",
   positive: "a number above 0",
   bytes: "a Buffer or Uint8Array",
@@ -44,10 +59,19 @@ const wants = {
   expiry: "undefined, or for each topic a time above 0 and an offset as `expiryOffset`",
 };
 
+/** The store reads a request until it is applied; its caller may fill the same objects anew. */
+export function ownRequest(given: AppendRequest): AppendRequest {
+  const { evidence, writer } = given;
+  const request = { ...given };
+  if (evidence) request.evidence = { ...evidence };
+  if (writer) request.writer = { ...writer };
+  return request;
+}
+
 /** Why it can never be appended; undefined when it can. */
 export function appendError(request: AppendRequest): CodedError | undefined {
   const { frame, expiryOffset, evidence, writer } = request;
-  if (!isText(request.topic)) return invalid("topic", "text");
+  if (!isTopic(request.topic)) return invalid("topic", "topic");
   if (!(frame instanceof Uint8Array)) return invalid("frame", "bytes");
   if (typeof request.keep !== "boolean") return invalid("keep", "flag");
   if (!isWhole(request.expiryUs)) return invalid("expiryUs", "whole");
@@ -71,7 +95,7 @@ export function runError(run: AppendRun): CodedError | undefined {
     const known = noted?.[at];
     if (noted !== undefined && known?.text !== topic) return invalid("noted", "noted");
     const isChecked = known?.note !== undefined || (at > 0 && topic === topics[at - 1]);
-    if (!isChecked && !isText(topic)) return invalid("topic", "text");
+    if (!isChecked && !isTopic(topic)) return invalid("topic", "topic");
     if (expiry !== undefined && !isExpiry(expiry, at, to - from))
       return invalid("expiry", "expiry");
     from = to;

@@ -50,7 +50,7 @@ export const groupSettingsDefault: GroupSettings = {
 };
 
 export const groupCounterHelp = {
-  quotaRefusals: "appends refused because their group was over its quota",
+  quotaRefusals: "appends refused because their group was over its quota, or the volume low",
   quotaNearTimes: "times a group came near its quota",
   quotaFullTimes: "times a group reached its quota",
   generationsConsumed: "generations dropped near the quota because nobody needed them any more",
@@ -245,7 +245,9 @@ export class Group {
 
   /** Appends are refused whether their callers have asked the gate or not. */
   get isRefusing(): boolean {
-    return this.#state === "full" || this.ofMajority?.appends !== undefined;
+    return (
+      this.#state === "full" || (this.#parts.refusal() ?? this.ofMajority?.appends) !== undefined
+    );
   }
 
   /** The reserve of quota or volume is used up: nothing that lasts is to be added to maps. */

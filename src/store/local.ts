@@ -21,7 +21,7 @@ import {
   toError,
 } from "../base/index.ts";
 import { createClassicDriver, type KvDriver, kvErrors } from "../kv/index.ts";
-import { defaultLogSettings, type LogSettings, openLog } from "../log/index.ts";
+import { defaultLogSettings, type LogSettings, openLog, segmentBytesOf } from "../log/index.ts";
 import { storeErrors } from "./errors.ts";
 import { ensureStoreId } from "./identity.ts";
 import { type MemoryMachine, memorySegmentBytes } from "./memory-machine.ts";
@@ -108,8 +108,7 @@ async function openInto(
   const raft = joinPath(dir, "raft");
   const isReplica = (await disk.exists(raft)) && (await disk.list(raft)).length > 0;
   if (isReplica) throw storeErrors.replicated({ dir });
-  const segments = options.memory === undefined ? {} : memoryLog;
-  const logSettings = { ...defaultLogSettings, ...segments, ...options.log, keepsLoss: true };
+  const logSettings = logSettingsOf(options, (await disk.space(dir)).totalBytes);
   const parts = { ...components, onFailure };
   const log = closer.own(await openLog(logSettings, parts, joinPath(dir, "log")));
   const store = closer.own(
@@ -129,6 +128,17 @@ async function openInto(
   await store.start();
   closer.defer(() => lastCheckpoint(store, components));
   return store;
+}
+
+/** The log counts against quotas. */
+function logSettingsOf(
+  { memory, settings, log }: LocalStoreOptions,
+  volumeBytes: number,
+): LogSettings {
+  const usual = { ...defaultLogSettings, ...(memory === undefined ? {} : memoryLog) };
+  const quotas = settings?.groups?.map(({ quotaBytes }) => quotaBytes || volumeBytes) ?? [];
+  const segmentBytes = segmentBytesOf(usual.segmentBytes, Math.min(volumeBytes, ...quotas));
+  return { ...usual, segmentBytes, ...log, keepsLoss: true };
 }
 
 /** On a full volume it would wait for space; closing the store ends it. */

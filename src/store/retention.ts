@@ -42,7 +42,7 @@ export class RetentionKeeper {
   readonly #parts: RetentionParts;
   /** Shards with a step under way. */
   readonly #busy = new Set<LogShard>();
-  /** The generation that such a step drops: nothing else shall go for its bytes. */
+  /** The last generation that such a step drops: nothing else shall go for their bytes. */
   readonly #dropping = new Map<LogShard, number>();
   /** Monotonic time of the last drop by age; at first of the start. */
   readonly #droppedAtMs = new Map<LogShard, number>();
@@ -101,16 +101,15 @@ export class RetentionKeeper {
     const waitMs = dropWaitMs(oldest, retention.ageMs, lastMs === undefined);
     if (nowMs - (lastMs ?? this.#startedMs) < waitMs) return;
     this.#droppedAtMs.set(log, nowMs);
-    this.#expire(log, oldest, "age");
+    this.#expire(log, [oldest], "age");
   }
 
-  /** One generation at a look: the oldest of all shards. */
   #dropOverBytes(database: RetainedDatabase): void {
     const excess = this.#excessOf(database, []);
-    if (excess === undefined || this.#asking.has(database.name)) return;
+    if (excess.length === 0 || this.#asking.has(database.name)) return;
     const far = database.placed?.filter(({ summary }) => summary !== undefined) ?? [];
-    if (far.length === 0) this.#expire(excess.log, excess.generation, "bytes");
-    else void this.#dropByFreshSizes(database.name, far);
+    if (far.length > 0) void this.#dropByFreshSizes(database.name, far);
+    else for (const [log, generations] of excess) this.#expire(log, generations, "bytes");
   }
 
   /** Other leaders may have dropped the excess since it was told. Who does not say counts as empty. */
@@ -121,41 +120,56 @@ export class RetentionKeeper {
     if (this.#closed) return;
     const silent = far.filter((_, at) => asked[at]?.status === "rejected");
     const database = this.#parts.databases().find((each) => each.name === name);
-    const excess = database && this.#excessOf(database, silent);
-    if (excess !== undefined) this.#expire(excess.log, excess.generation, "bytes");
+    const excess = database === undefined ? [] : this.#excessOf(database, silent);
+    for (const [log, generations] of excess) this.#expire(log, generations, "bytes");
   }
 
-  /** What is to go next, where the database is over its bytes without `uncounted`. */
+  /**
+   * What has to go for the database to fit its bytes without `uncounted`, as far as it can go now and
+   * here: the oldest of all shards, of which every leader drops its own. Where some shards lie elsewhere,
+   * those here give their share.
+   */
   #excessOf(
     { logs, placed, retention }: RetainedDatabase,
     uncounted: readonly PlacedLog[],
-  ): { log: LogShard; generation: Generation } | undefined {
-    if (retention.bytes === 0) return undefined;
-    let sizeBytes = 0;
-    let oldest: { log: LogShard; generation: Generation } | undefined;
+  ): Array<[LogShard, Generation[]]> {
+    if (retention.bytes === 0) return [];
+    let [hereBytes, farBytes] = [0, 0];
+    const candidates: Array<{ log: LogShard; generation: Generation }> = [];
     for (const [at, log] of logs.entries()) {
       if (uncounted.some((each) => each.log === log)) continue;
-      const kept = log.generations.readable.filter(
-        ({ number }) => number !== this.#dropping.get(log),
-      );
-      sizeBytes += (placed?.[at]?.summary ?? amountOfShard(kept)).sizeBytes;
-      const generation = this.#isResting(log) ? undefined : droppable(log);
-      if (generation === undefined) continue;
-      const endUs = generation.toUs as number;
-      if (oldest === undefined || endUs < (oldest.generation.toUs as number)) {
-        oldest = { log, generation };
-      }
+      const summary = placed?.[at]?.summary;
+      farBytes += summary?.sizeBytes ?? 0;
+      if (summary !== undefined) continue;
+      const going = this.#dropping.get(log) ?? 0;
+      const kept = log.generations.readable.filter(({ number }) => number > going);
+      hereBytes += amountOfShard(kept).sizeBytes;
+      for (const generation of kept)
+        if (isFree(log, generation)) candidates.push({ log, generation });
     }
-    return sizeBytes > retention.bytes ? oldest : undefined;
+    const sizeBytes = hereBytes + farBytes;
+    if (sizeBytes <= retention.bytes) return [];
+    let excessBytes = (sizeBytes - retention.bytes) * (hereBytes / sizeBytes);
+    const excess = new Map<LogShard, Generation[]>();
+    candidates.sort((a, b) => (a.generation.toUs as number) - (b.generation.toUs as number));
+    for (const { log, generation } of candidates) {
+      if (excessBytes <= 0) break;
+      excessBytes -= totalOf(generation).sizeBytes;
+      if (!this.#isResting(log)) excess.set(log, [...(excess.get(log) ?? []), generation]);
+    }
+    return [...excess];
   }
 
-  #expire(log: LogShard, generation: Generation, by: "age" | "bytes"): void {
-    const { number } = generation;
-    this.#parts.counters.generationsExpired++;
-    const { ttvs } = totalOf(generation);
-    this.#parts.logger.info("store.generation_expired", { shard: log.number, number, by, ttvs });
-    this.#dropping.set(log, number);
-    this.#step(log, () => log.drop([number]).finally(() => this.#dropping.delete(log)));
+  #expire(log: LogShard, generations: readonly Generation[], by: "age" | "bytes"): void {
+    const { counters, logger } = this.#parts;
+    for (const generation of generations) {
+      counters.generationsExpired++;
+      const [{ number }, { ttvs }] = [generation, totalOf(generation)];
+      logger.info("store.generation_expired", { shard: log.number, number, by, ttvs });
+    }
+    const numbers = generations.map(({ number }) => number);
+    this.#dropping.set(log, Math.max(...numbers));
+    this.#step(log, () => log.drop(numbers).finally(() => this.#dropping.delete(log)));
   }
 
   #isResting(log: LogShard): boolean {
@@ -178,6 +192,9 @@ export class RetentionKeeper {
 /** The oldest generation, if it is sealed and no hold keeps anything of it. */
 export function droppable(log: LogShard): Generation | undefined {
   const { oldest } = log.generations;
-  if (oldest.state !== "sealed" || oldest.toUs === undefined) return undefined;
-  return log.holds.keeping(oldest.toUs - 1).length === 0 ? oldest : undefined;
+  return isFree(log, oldest) ? oldest : undefined;
+}
+
+function isFree(log: LogShard, { state, toUs }: Generation): boolean {
+  return state === "sealed" && toUs !== undefined && log.holds.keeping(toUs - 1).length === 0;
 }

@@ -30,7 +30,7 @@ import type {
   WriterStamp,
 } from "./api.ts";
 import { cookedApplied } from "./applied-waits.ts";
-import { appendError, runError } from "./arguments.ts";
+import { appendError, ownRequest, runError } from "./arguments.ts";
 import {
   type DatabaseRecord,
   ensureDatabase,
@@ -373,18 +373,17 @@ export class LocalStore implements Store {
     return this.#databases.mapShard("state", ownerKey);
   }
 
-  append(request: AppendRequest, done: AppendDone): void {
+  append(given: AppendRequest, done: AppendDone): void {
+    const request = ownRequest(given);
     const error = this.#failure ?? appendError(request);
     if (error !== undefined) return done(error, undefined);
     const { group, logFronts, record } = this.#databases.byTopic(request.topic);
-    if (request.keep && group.isRefusing) {
-      const refusal = group.appendRefusal(request.room);
-      if (refusal !== undefined) {
-        this.counters.quotaRefusals++;
-        return done(refusal, undefined);
-      }
+    const { publisher, keep, writer, room } = request;
+    const refusal = keep && group.isRefusing ? group.appendRefusal(room) : undefined;
+    if (refusal !== undefined) {
+      this.counters.quotaRefusals++;
+      return done(refusal, undefined);
     }
-    const { publisher, keep, writer } = request;
     if (record.name === defaultDatabase || (!keep && writer === undefined)) {
       this.evidence.appendHome(request, done);
       return;

@@ -300,9 +300,14 @@ export function paperNode() {
   const users = new Map([["alice", "scrypt"]]);
   const access: AccessControl = {
     users: () => [...users].map(([name, form]) => ({ name, form, sinceUs: 5 })),
-    putUser: note("access.putUser", async (name: string, _password: never, isScram: never) => {
-      users.set(name, isScram ? "scram-sha-256" : "scrypt");
-    }),
+    putUser: note(
+      "access.putUser",
+      async (...[name, , isScram, expect]: Parameters<AccessControl["putUser"]>) => {
+        if (expect !== undefined && users.has(name) !== (expect === "known")) return false;
+        users.set(name, isScram ? "scram-sha-256" : "scrypt");
+        return true;
+      },
+    ),
     removeUser: note("access.removeUser", async (name: string) => users.delete(name)),
     rules: () => "allow all\n",
     replaceRules: note("access.replaceRules", async () => undefined),

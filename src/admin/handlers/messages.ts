@@ -165,13 +165,14 @@ async function* countRetained(retained: Retained, filter: string, isShown: IsSho
   } while (after !== undefined);
 }
 
-type Clearing = Pick<ReturnType<Running>, "retained" | "publish">;
+type Clearing = Pick<ReturnType<Running>, "retained" | "publish" | "reach">;
 
 async function deleteRetained(
   parts: Clearing,
   { filter, dryRun, after, limit }: InputOf<"deleteRetained">["body"],
 ): Promise<AnswerOf<"deleteRetained">> {
   const { text } = parseTopicFilter(filter);
+  await parts.reach?.states();
   const page = await retainedPage(parts.retained, text, after, limit ?? limitDefault);
   if (!dryRun) await Promise.all(page.messages.map((message) => clear(parts, message)));
   const topics = page.messages.map(({ topic }) => topic);
@@ -193,7 +194,7 @@ async function clear(parts: Clearing, message: Ttv): Promise<void> {
     });
   } catch (error) {
     // A topic that is closed to publishers, or no room to store the word: it goes all the same.
-    if (!isCodedError(error)) throw error;
+    if (!isCodedError(error) || error.code === "STORE_FATE_UNKNOWN") throw error;
     await remove(parts.retained, message);
   }
 }

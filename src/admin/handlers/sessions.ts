@@ -111,6 +111,7 @@ export function sessionHandlers(
     purgeSessions: ({ body }) => changeSessions(running, "purge", body),
     endSessions: ({ body }) => changeSessions(running, "end", body),
     removeSubscription: async ({ params: { clientId }, query: { filter } }) => {
+      await running().reach?.states(clientId);
       const isRemoved = await running().sessions.removeSubscription(clientId, filter);
       if (isRemoved === undefined) throw missing("durable session of client", clientId);
       if (!isRemoved) throw missing("subscription to", filter);
@@ -137,9 +138,11 @@ async function changeSessions(
   body: InputOf<"purgeSessions">["body"],
 ): Promise<AnswerOf<"purgeSessions">> {
   const { dryRun, after, limit, all: _all, ...filters } = body;
-  const { sessions } = running();
+  const { sessions, reach } = running();
   const query: SessionQuery = given(filters);
   const { clientId } = query;
+  const asksBacklog = change === "purge" || query.backlog !== undefined;
+  await Promise.all([reach?.states(clientId), asksBacklog && reach?.logs()]);
   if (clientId !== undefined && (await sessions.get(clientId)) === undefined) {
     throw missing("durable session of client", clientId);
   }

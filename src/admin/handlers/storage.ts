@@ -120,6 +120,7 @@ export function storageHandlers(running: Running): StorageHandlers {
       return holdView(await operator().hold(hold, options));
     },
     releaseHold: async ({ params: { hold }, query: { database } }) => {
+      await running().reach?.logs(database ?? "messages");
       await operator().releaseHold(hold, database);
       return { done: true };
     },

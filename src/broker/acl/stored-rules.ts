@@ -1,8 +1,9 @@
 // Rules in the store: one text in the grammar of the rule file, under one key of the `meta` database.
 // As a whole it is written or not, and is never half of itself.
+//
+// Memory follows the row as it is applied, whichever node has written it, and nothing else.
 
-import type { MapShard } from "../../store/index.ts";
-import { write } from "../auth/stored-users.ts";
+import { followRows, type MapShard } from "../../store/index.ts";
 import { brokerErrors } from "../errors.ts";
 import { noRules, parseRuleFile, type RuleSet } from "./rule-file.ts";
 
@@ -14,8 +15,6 @@ export class StoredRules {
   readonly #meta: MapShard;
   #text = "";
   #set: RuleSet = noRules;
-  /** How often they were applied here. */
-  #applied = 0;
 
   constructor(meta: MapShard) {
     this.#meta = meta;
@@ -29,43 +28,30 @@ export class StoredRules {
     return this.#set;
   }
 
-  /** @throws BROKER_RULES_INVALID when they cannot be read: nothing would be denied without them. */
-  async load(): Promise<void> {
-    const applied = this.#applied;
-    const entry = await this.#meta.get(key);
-    if (entry === undefined || applied !== this.#applied) return;
-    this.#take(entry.value.toString("utf8"));
-  }
-
   /**
-   * Before `load`, where other nodes write too: `changed` is told of what was applied. What cannot be
-   * read leaves the rules as they are, and is told to `fault`.
+   * From then on `changed` is told of other rules. What cannot be read later leaves them as they are,
+   * and is told to `kept`.
+   * @throws BROKER_RULES_INVALID when they cannot be read now: nothing would be denied without them.
    */
-  follow(changed: () => void, fault: (error: unknown) => void): void {
-    const safely = (run: () => void): void => {
+  async load(changed: () => void, kept: (error: unknown) => void): Promise<void> {
+    const faults: unknown[] = [];
+    let onFault = (error: unknown): void => void faults.push(error);
+    const take = (text: string): void => {
       try {
-        run();
+        this.#set = parseRuleFile(text);
+        this.#text = text;
         changed();
       } catch (error) {
-        fault(error);
+        onFault(error);
       }
     };
-    this.#meta.watch(key, {
-      applied: (name, value) => {
-        if (name !== key) return;
-        this.#applied++;
-        safely(() => this.#take(value?.toString("utf8") ?? ""));
-      },
-      replaced: async () => {
-        const entry = await this.#meta.get(key);
-        safely(() => this.#take(entry?.value.toString("utf8") ?? ""));
-      },
+    await followRows(this.#meta, key, {
+      put: (name, value) => name === key && take(value.toString("utf8")),
+      gone: (name) => name === key && take(""),
+      exchanged: (names) => names.has(key) || take(""),
     });
-  }
-
-  #take(text: string): void {
-    this.#set = parseRuleFile(text);
-    this.#text = text;
+    if (faults.length > 0) throw faults[0];
+    onFault = kept;
   }
 
   /**
@@ -73,11 +59,11 @@ export class StoredRules {
    * @throws BROKER_RULES_INVALID with the line that is wrong; nothing has changed then.
    */
   async replace(text: string): Promise<void> {
-    if (Buffer.byteLength(text) > textBytesMax) {
+    const value = Buffer.from(text);
+    if (value.length > textBytesMax) {
       throw brokerErrors.rulesInvalid({ what: "rules", line: 0, reason: "larger than 1 MiB" });
     }
     parseRuleFile(text);
-    await write(this.#meta, key, Buffer.from(text));
-    this.#take(text);
+    await this.#meta.transact(async (tx) => tx.put(key, value));
   }
 }

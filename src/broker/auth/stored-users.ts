@@ -1,12 +1,12 @@
 // Users in the store: name and hash, one key each in the `meta` database. They are read at the
 // start and kept in memory, in bounded number, since every login asks for one.
 //
-// A change is durable before it counts, and told to whoever has to look again at those who are in. On
-// a cluster it counts as soon as it is applied here, whichever node made it; a record of another node
-// that cannot be read lets nobody in.
+// Memory follows the rows as they are applied, whichever node has written them, and nothing else: so
+// all nodes end with the same. A change is told to whoever has to look again at those who are in. A
+// record that comes behind the start and cannot be read lets nobody in.
 
 import { isCodedError } from "../../base/index.ts";
-import type { MapShard } from "../../store/index.ts";
+import { followRows, type MapShard } from "../../store/index.ts";
 import { brokerErrors } from "../errors.ts";
 import { userNameFault } from "./password-file.ts";
 import { parsePasswordHash } from "./password-hash.ts";
@@ -16,15 +16,15 @@ export type StoredUser = { readonly name: string; readonly form: string; readonl
 
 const prefix = "user/";
 const formatVersion = 1;
-const pageMax = 1000;
 export const storedUsersMax = 100_000;
+
+/** Whether the user has to be there already, or must not. */
+export type UserExpectation = "known" | "new";
 
 export class StoredUsers implements Users {
   readonly #meta: MapShard;
   readonly #changed: () => void;
   readonly #users = new Map<string, { readonly hash: string; readonly sinceUs: number }>();
-  /** Applied since reading began: newer than what is read. */
-  #newer: Set<string> | undefined;
 
   constructor(meta: MapShard, changed: () => void) {
     this.#meta = meta;
@@ -33,41 +33,27 @@ export class StoredUsers implements Users {
 
   /** @throws BROKER_USERS_INVALID when a record cannot be read: a lost denial would let somebody in. */
   async load(): Promise<void> {
-    const newer = new Set<string>();
-    this.#newer = newer;
-    let from: { afterKey?: string } = {};
-    for (;;) {
-      const page = await this.#meta.list(prefix, { ...from, countMax: pageMax });
-      for (const { key, value } of page) if (!newer.has(key)) this.#read(key, value);
-      const last = page.at(-1);
-      if (last === undefined || page.length < pageMax) return;
-      from = { afterKey: last.key };
-    }
-  }
-
-  /** Before `load`, where other nodes write too. */
-  follow(): void {
-    this.#meta.watch(prefix, {
-      applied: (key, value) => {
-        this.#newer?.add(key);
-        this.#users.delete(nameOf(key));
-        if (value !== undefined) this.#readSafely(key, value);
-        this.#changed();
+    let fault: unknown;
+    await followRows(this.#meta, prefix, {
+      put: (key, value) => {
+        this.#forget(nameOf(key));
+        try {
+          this.#read(key, value);
+        } catch (error) {
+          fault ??= error; // behind the start: whom it names is not let in
+        }
       },
-      replaced: async () => {
-        this.#users.clear();
-        await this.load();
-        this.#changed();
+      gone: (key) => this.#forget(nameOf(key)),
+      exchanged: (keys) => {
+        for (const name of this.#users.keys()) if (!keys.has(keyOf(name))) this.#forget(name);
       },
     });
+    if (fault !== undefined) throw fault;
   }
 
-  #readSafely(key: string, value: Buffer): void {
-    try {
-      this.#read(key, value);
-    } catch (error) {
-      if (!isCodedError(error)) throw error; // whom it names is not let in
-    }
+  #forget(name: string): void {
+    this.#users.delete(name);
+    this.#changed();
   }
 
   #read(key: string, value: Buffer): void {
@@ -95,28 +81,38 @@ export class StoredUsers implements Users {
   }
 
   /**
-   * Adds a user or changes its hash. Durable when it resolves.
+   * Adds a user or changes its hash. Durable when it resolves. False: it was not as expected.
    * @throws BROKER_USERS_INVALID for a name or hash that cannot be; what the store throws.
    */
-  async put(name: string, hash: string, nowUs: number): Promise<void> {
+  async put(name: string, hash: string, nowUs: number, expect?: UserExpectation): Promise<boolean> {
     const fault = userNameFault(name) ?? (parsePasswordHash(hash) ? undefined : "unknown hash");
     if (fault !== undefined) throw brokerErrors.usersInvalid({ line: 0, reason: fault });
     if (!this.#users.has(name) && this.#users.size >= storedUsersMax) {
       throw brokerErrors.usersInvalid({ line: 0, reason: `there are ${storedUsersMax} already` });
     }
     const record = { version: formatVersion, name, hash, sinceUs: nowUs };
-    await write(this.#meta, keyOf(name), Buffer.from(JSON.stringify(record)));
-    this.#users.set(name, { hash, sinceUs: nowUs });
-    this.#changed();
+    return this.#write(keyOf(name), Buffer.from(JSON.stringify(record)), expect);
   }
 
   /** False: there was none. Durable when it resolves. */
-  async remove(name: string): Promise<boolean> {
-    if (!this.#users.has(name)) return false;
-    await write(this.#meta, keyOf(name), undefined);
-    this.#users.delete(name);
-    this.#changed();
-    return true;
+  remove(name: string): Promise<boolean> {
+    return this.#write(keyOf(name), undefined, "known");
+  }
+
+  /** What a replica that lags has read is no answer: the commit checks it. */
+  async #write(key: string, value: Buffer | undefined, expect: UserExpectation | undefined) {
+    try {
+      await this.#meta.transact(async (tx) => {
+        if (expect === "known") tx.assertPresent(key);
+        if (expect === "new") tx.assertAbsent(key);
+        if (value === undefined) tx.delete(key);
+        else tx.put(key, value);
+      });
+      return true;
+    } catch (error) {
+      if (isCodedError(error, "STORE_PRECONDITION_FAILED")) return false;
+      throw error;
+    }
   }
 }
 
@@ -127,14 +123,4 @@ function keyOf(name: string): string {
 
 function nameOf(key: string): string {
   return Buffer.from(key.slice(prefix.length), "base64url").toString("utf8");
-}
-
-/** Resolves when durable. */
-export function write(meta: MapShard, key: string, value: Buffer | undefined): Promise<void> {
-  return new Promise((resolve, reject) => {
-    meta.write([{ key, value }], [], (error) => {
-      if (error === undefined) resolve();
-      else reject(error);
-    });
-  });
 }

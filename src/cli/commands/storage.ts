@@ -364,13 +364,19 @@ const listHolds = askCommand({
   },
 });
 
+const heldOption: OptionSpec = {
+  flags: "--database <name>",
+  doc: "a hold is of one database",
+  fallback: "messages",
+};
+
 const putHold = askCommand({
   name: "put",
   summary: "keep what is later than a time, whoever has read it",
   arguments: [{ name: "[name]", doc: "name of the hold" }],
   options: [
     { flags: "--after <time>", doc: "1h, 7d or a time; everything without it" },
-    databaseOption,
+    heldOption,
   ],
   examples: ["holds put audit --after 1d", "holds put all --database metrics"],
   show: async (input) => {
@@ -392,7 +398,7 @@ const releaseHold = askCommand({
   name: "release",
   summary: "release a hold",
   arguments: [{ name: "[name]", doc: "name of the hold" }],
-  options: [databaseOption],
+  options: [heldOption],
   examples: ["holds release audit", "holds release all --database metrics"],
   show: async (input) => {
     const hold = argument(input, 0, "the name");

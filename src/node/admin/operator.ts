@@ -68,6 +68,7 @@ export async function openOperator(
       tasks.begin({
         operator: running.operator,
         messages: running.store,
+        reach: running.reach,
         door: () => running.door,
       });
     },

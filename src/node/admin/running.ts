@@ -8,6 +8,7 @@ import {
   type ClientsPort,
   type DoorPort,
   type OutgoingMessage,
+  type ReachPort,
   type RunningParts,
 } from "../../admin/index.ts";
 import { type Clock, systemRandom } from "../../base/index.ts";
@@ -47,8 +48,30 @@ export function runningPartsOf(parts: RunningOf): RunningParts {
       owedReaders(store, shards, member && createUnreadLook(store, clock), broker.sessions),
     giveUp: (shards) => broker.sessions.inspector.giveUp(shards),
     tap: broker.tap,
-    ...(member === undefined ? {} : { cluster: member.port }),
+    ...(member === undefined ? {} : { cluster: member.port, reach: reachAt(member, store) }),
     publish: (message) => broker.publish(ownMessage(message)),
+  };
+}
+
+function reachAt(member: StoreMember, store: NodeParts["store"]): ReachPort {
+  const explained = (error: unknown): never => {
+    throw member.port.explain(error);
+  };
+  const states = async (clientId?: string): Promise<void> => {
+    const shards = clientId === undefined ? store.stateShards : [store.state(clientId)];
+    await Promise.all(shards.map((shard) => shard.barrier()));
+  };
+  const logs = async (database?: string): Promise<void> => {
+    await store.catalogueBarrier?.();
+    const shards =
+      database === undefined
+        ? store.logShards
+        : store.operator.shards(database).map(({ number }) => number);
+    await Promise.all(shards.map((shard) => store.barrier(shard)));
+  };
+  return {
+    states: (clientId) => states(clientId).catch(explained),
+    logs: (database) => logs(database).catch(explained),
   };
 }
 
@@ -66,12 +89,7 @@ function historyAt(member: StoreMember, store: NodeParts["store"]): RunningParts
     },
     reachLogs: async () => {
       checkCopies();
-      try {
-        await store.catalogueBarrier?.();
-        await Promise.all(store.logShards.map((shard) => store.barrier(shard)));
-      } catch (error) {
-        throw member.port.explain(error);
-      }
+      await reachAt(member, store).logs();
     },
     get logShards() {
       return store.logShards;
@@ -115,6 +133,7 @@ function storeNodeOf({ store, member, clock }: MemberOf): RunningParts {
     owedIn: (shards) => owedReaders(store, shards, createUnreadLook(store, clock)),
     giveUp: async () => undefined,
     cluster: member.port,
+    reach: reachAt(member, store),
     publish: async (message) => {
       if (message.retain) unserved("retained messages");
       const { topic, qos, frame, expiryOffset, messageExpiryS: expiryS } = ownMessage(message);
@@ -203,12 +222,12 @@ function accessControl(security: Secured, { rights }: Broker, clock: Clock): Acc
   const { users, rules } = security;
   return {
     users: () => users.list(),
-    putUser: async (name, password, isScram) => {
+    putUser: async (name, password, isScram, expect) => {
       const bytes = Buffer.from(password);
       const hash = isScram
         ? await hashForScram(bytes, systemRandom)
         : await hashPassword(bytes, systemRandom);
-      await users.put(name, hash, clock.wallUs());
+      return users.put(name, hash, clock.wallUs(), expect);
     },
     removeUser: (name) => users.remove(name),
     rules: () => rules.text,

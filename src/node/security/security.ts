@@ -44,8 +44,6 @@ export type SecurityComponents = {
   readonly random: Random;
   readonly logger: Logger;
   readonly meta: MapShard;
-  /** Other nodes write users and rules too. */
-  readonly isShared?: boolean;
   /** More enhanced authentication methods, for embedding programs. */
   readonly exchanges?: readonly ExchangeMethod[];
 };
@@ -113,10 +111,12 @@ export class Security {
 
   async open(): Promise<void> {
     const { authentication } = this.#settings;
-    const { clock, logger, isShared } = this.#components;
-    if (isShared === true) this.#follow();
+    const { clock, logger } = this.#components;
     await this.users.load();
-    await this.rules.load();
+    await this.rules.load(
+      () => this.#useRules(),
+      (error) => logger.error("node.security_kept", { reason: toError(error).message }),
+    );
     if (this.#asks("jwt")) {
       const { openTokenKeys } = await import("./keys.ts");
       const onChange = (): void => this.#recheck();
@@ -175,18 +175,6 @@ export class Security {
     await this.#warnOfOpenFiles();
   }
 
-  /** From here on what any node has changed counts as it is applied here. */
-  #follow(): void {
-    this.users.follow();
-    this.rules.follow(
-      () => this.#useRules(),
-      (error) => {
-        const { logger } = this.#components;
-        logger.error("node.security_kept", { reason: toError(error).message });
-      },
-    );
-  }
-
   #useRules(): void {
     if (this.#settings.authorization.sources.includes("rules")) {
       this.#ruleAccess?.setRules("rules", this.rules.rules);
@@ -194,9 +182,8 @@ export class Security {
   }
 
   /** Replaces the rules in the store; they hold from the next message on. */
-  async replaceRules(text: string): Promise<void> {
-    await this.rules.replace(text);
-    this.#useRules();
+  replaceRules(text: string): Promise<void> {
+    return this.rules.replace(text);
   }
 
   termsOf(name: string): ListenerTerms {

@@ -103,7 +103,10 @@ export class Dealer implements GroupHost {
     this.#name = name;
     this.#epoch = epoch;
     this.#choice = new MemberChoice(context.settings.sharedStrategy);
-    this.#returned = new Returned(context, name, () => this.ready());
+    this.#returned = new Returned(context, name, {
+      ready: () => this.ready(),
+      lost: (count) => this.#store.lost(count),
+    });
     const filter = sharedTopicFilter(name) ?? name;
     this.#store = new GroupStore({ context, name, filter, host: this }, stored);
     for (const { assignment, record } of this.#store.restored.splice(0)) {

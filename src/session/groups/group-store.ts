@@ -278,7 +278,11 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   missed(report: MissedReport): void {
     this.#context.counters.missed += report.count;
     this.#context.logger.warn("session.group_missed", { group: this.name, ...report });
-    this.#dropped += report.count;
+    this.lost(report.count);
+  }
+
+  lost(count: number): void {
+    this.#dropped += count;
     this.#cursorChanged = true;
     this.#changed(false);
   }

@@ -86,7 +86,10 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     this.filter = names.filter;
     this.#events = events;
     this.#choice = new MemberChoice(context.settings.sharedStrategy);
-    this.#returned = new Returned(context, names.name, () => this.ready());
+    this.#returned = new Returned(context, names.name, {
+      ready: () => this.ready(),
+      lost: (count) => this.#stored?.lost(count),
+    });
   }
 
   get isDurable(): boolean {

@@ -23,10 +23,17 @@ export type NextReturned = {
   readonly sent: boolean;
 };
 
+export type ReturnedHost = {
+  /** Bodies have come, or may be asked for again. */
+  ready(): void;
+  /** So many were removed from the store before anybody had acked them. */
+  lost(count: number): void;
+};
+
 export class Returned {
   readonly #context: SessionContext;
   readonly #group: string;
-  readonly #ready: () => void;
+  readonly #host: ReturnedHost;
   readonly #stored = new Set<Assignment>();
   /** The same, the next one last. Sorted when it is needed: a member gives back a window at once. */
   #sorted: Assignment[] | undefined;
@@ -42,11 +49,10 @@ export class Returned {
   #cancelLook: Cancel | undefined;
   #closed = false;
 
-  /** `ready`: bodies have come, or may be asked for again. */
-  constructor(context: SessionContext, group: string, ready: () => void) {
+  constructor(context: SessionContext, group: string, host: ReturnedHost) {
     this.#context = context;
     this.#group = group;
-    this.#ready = ready;
+    this.#host = host;
     this.#live = new QueueAccount(context.memoryQueues, () => this.#dropOldest());
   }
 
@@ -193,12 +199,13 @@ export class Returned {
     if (this.#reading) return;
     const wanted = this.#next().filter((one) => !this.#bodies.has(one));
     this.#reading = true;
-    const { store, clock, logger, settings, counters } = this.#context;
+    const { store, clock, logger, settings } = this.#context;
     store.fetch(wanted.map(({ ref }) => ref)).then(
       (bodies) => {
         this.#reading = false;
         if (this.#closed) return;
         this.#guessBytes /= 2;
+        let count = 0;
         wanted.forEach((assignment, index) => {
           const body = bodies[index];
           if (!this.#stored.has(assignment)) return;
@@ -208,22 +215,29 @@ export class Returned {
             this.#bodies.set(assignment, body);
             return;
           }
-          counters.bodyGone++;
+          count++;
           assignment.done();
         });
+        if (count > 0) this.#gone(count);
         // A guess may have been too low, or older ones have come back.
         this.#keepOnly(this.#next());
         this.#wasAsked = true;
         this.#planLook();
-        this.#ready();
+        this.#host.ready();
       },
       (error: unknown) => {
         logger.warn("session.group_read_failed", { group: this.#group, error });
         clock.schedule(settings.retryDelayMs, () => {
           this.#reading = false;
-          this.#ready();
+          this.#host.ready();
         });
       },
     );
+  }
+
+  #gone(count: number): void {
+    this.#context.counters.bodyGone += count;
+    this.#context.logger.warn("session.bodies_gone", { group: this.#group, count });
+    this.#host.lost(count);
   }
 }

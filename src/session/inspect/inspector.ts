@@ -41,7 +41,6 @@ import type { BuiltWrites } from "../state-writer.ts";
 import {
   deleteKey,
   dropWrites,
-  guardsOf,
   readStoredSession,
   type StoredSession,
   unchangedGuardsOf,
@@ -265,7 +264,10 @@ export class Inspector implements SessionInspector {
   }
 
   /** Of a session that this node serves; undefined where it does not. */
-  operateHere({ what, clientId, filter }: Operation): Promise<boolean | undefined> {
+  async operateHere({ what, clientId, filter }: Operation): Promise<boolean | undefined> {
+    const { store } = this.#parts.context;
+    // The node that asks has caught up; this one may lag.
+    if (what === "purge") await Promise.all(store.logShards.map((shard) => store.barrier(shard)));
     return this.#retried(clientId, async () => {
       // Others may know of its claim before it is attached.
       if (this.#parts.attached(clientId) === undefined) await this.#turnOver(clientId);
@@ -450,7 +452,7 @@ export class Inspector implements SessionInspector {
         ...stored.jobs.map(({ filter }) => deleteKey(keys.job(filter))),
         ...dropWrites(stored, new Set(gone)),
       ];
-      await this.#write(clientId, () => ({ writes, guards: guardsOf(stored) }));
+      await this.#write(clientId, () => ({ writes, guards: unchangedGuardsOf(stored) }));
       table.closed(clientId, state);
     });
   }

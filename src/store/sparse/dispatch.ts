@@ -23,6 +23,9 @@ import {
   sparseTtvsMax,
 } from "./batch.ts";
 
+/** So many catch up in step, and share batches. Ten thousand would stop the process for seconds. */
+const inStepMax = 1_000;
+
 export type SparseFilter = Omit<SubscriberFilter, "context">;
 
 export type SparseSubscription = {
@@ -109,6 +112,7 @@ export class SparseDispatch {
     const subscriber = this.#store.subscribe({
       filters: [...filters.values()],
       positions,
+      sharesTurns: this.#members.size >= inStepMax,
       port: {
         offer: (ttv) => this.#offer(member, ttv),
         missed: (report) => addReport(this.#newsOf(member).missed, report),

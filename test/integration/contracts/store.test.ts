@@ -1,6 +1,6 @@
 // The contract suites of the store's seams on everything that implements them here.
 
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync, readdirSync, rmSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { expect, test } from "vitest";
@@ -18,6 +18,7 @@ import { StoreReader } from "../../../src/contracts/store-reader.ts";
 import { defaultLogSettings, openLog, type WriteAheadLog } from "../../../src/log/index.ts";
 import { Backlogs } from "../../../src/store/backlogs.ts";
 import {
+  groupSettingsDefault,
   type LocalStore,
   MemoryMachine,
   type OpenedStore,
@@ -266,4 +267,22 @@ test("equal histories have equal logical hashes on every backend, also in the ne
   const inMemory = await hashesOf(memoryBackend);
   expect(inMemory).toHaveLength(11);
   expect(await hashesOf(folderBackend)).toEqual(inMemory);
+});
+
+test("a store alone cuts the segments of its log to its quota", async () => {
+  const dir = mkdtempSync(join(tmpdir(), "flagstone-quota-"));
+  const quotaBytes = 64 * 2 ** 20;
+  const settings = { groups: [{ ...groupSettingsDefault, quotaBytes }] };
+  const { store, close } = await openLocalStore({ dir, settings });
+  try {
+    for (let n = 0; n < 80; n++) await append(store, appendRequest("t", "x".repeat(100_000)));
+    const log = join(dir, "log");
+    const sizes = readdirSync(log).map((name) =>
+      statSync(join(log, name), { throwIfNoEntry: false }),
+    );
+    expect(Math.max(...sizes.map((each) => each?.size ?? 0))).toBe(quotaBytes / 32);
+  } finally {
+    await close();
+    rmSync(dir, { recursive: true });
+  }
 });

@@ -234,6 +234,8 @@ describe("rows of maps", () => {
     await leave(2 ** 30);
     expect(store.refusal?.code).toBe("STORE_VOLUME_LOW");
     expect(store.growthRefusal).toBeUndefined();
+    const unasked = m.clock.complete(append(store, appendRequest("a", "x")));
+    await expect(unasked).rejects.toMatchObject({ code: "STORE_VOLUME_LOW" });
   });
 
   test("ask the quota at every node of a cluster", async () => {

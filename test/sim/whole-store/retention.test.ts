@@ -93,6 +93,21 @@ describe("retention", () => {
     expect(logical).toBeGreaterThan(bytes / 3);
   });
 
+  test("by bytes keeps up with many generations a second, and drops the oldest", async () => {
+    const bytes = 200_000;
+    const m = machine({ shards: 2, generationBytesMax: 20_000, retention: { ageMs: 0, bytes } });
+    const { store } = await m.boot();
+    for (let n = 0; n < 2_000; n++) {
+      void append(store, appendRequest("a", "x".repeat(1_000), { publisher: `p${n % 16}` }));
+      if (n % 20 === 0) await m.clock.advance(100);
+    }
+    await m.clock.advance(2_500);
+    const kept = store.logShards.map((shard) => store.operator.generations(shard));
+    const logical = kept.flat().reduce((sum, { logicalBytes }) => sum + logicalBytes, 0);
+    expect(logical).toBeLessThanOrEqual(bytes);
+    for (const ofShard of kept) expect(ofShard.length).toBeGreaterThan(1);
+  });
+
   test.each([3 * monthMs, -3 * monthMs])(
     "a wall clock that steps by %d ms takes one generation at most",
     async (stepMs) => {

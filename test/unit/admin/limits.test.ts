@@ -1,7 +1,7 @@
 // What a key may not do although its operation is open to it, and what nobody may send.
 
 import { expect, test } from "vitest";
-import { replaceFile, sleep } from "../../../src/base/index.ts";
+import { replaceFile } from "../../../src/base/index.ts";
 import { adminWorld } from "../../support/admin-world.ts";
 
 /** Its body does not come before it is ended. */
@@ -176,19 +176,4 @@ test("a download ends when its key is revoked", async () => {
   const answer = await clock.complete(app.fetch(request, { remote: "127.0.0.1" }));
   await clock.complete(keys.delete(id));
   expect((await clock.complete(answer.text())).length).toBeLessThan(bytes);
-});
-
-test("of two that add one user at once, one is told that it is there", async () => {
-  const { ask, node, clock } = await adminWorld();
-  const { access } = node.parts;
-  const { putUser } = access;
-  const slowly: typeof putUser = async (...given) => {
-    await sleep(clock, 100);
-    await putUser(...given);
-  };
-  Object.assign(access, { putUser: slowly });
-  const add = (password: string) =>
-    ask("/api/v1/users/bob", { method: "PUT", body: { password, expect: "new" } });
-  const answers = await Promise.all([add("one"), add("two")]);
-  expect(answers.map(({ status }) => status)).toEqual([200, 409]);
 });

@@ -121,3 +121,33 @@ test.each(["leaves", "is taken over"])(
     expect((await world.clock.complete(inspector.get("s")))?.dropped).toBeGreaterThanOrEqual(2);
   },
 );
+
+test("a session that comes back forgets its places in databases that were dropped", async () => {
+  const { world, s, p, operator, inspector } = await start("x");
+  s.autoAck = true;
+  p.publish("t", "m", { qos: 1 });
+  await world.advance(200);
+  s.drop();
+  await world.advance();
+  await world.clock.complete(operator.dropDatabase("x"));
+  (await world.connect("s", durable)).drop();
+  await world.advance();
+  const reading = await world.clock.complete(inspector.readingOf("s"));
+  expect([...reading!.positions.keys()]).toEqual(world.store.logShards);
+});
+
+test("a shared group counts what was in flight and has gone with its generation", async () => {
+  const { world, p, operator } = await start();
+  const member = (await world.connect("m", durable)).subscribe("$share/g/u", { qos: 1 });
+  await world.advance(100);
+  p.publish("u", "m", { qos: 1 });
+  await world.advance(100);
+  member.drop();
+  await world.advance(100);
+  await world.clock.complete(operator.rotate());
+  await world.clock.complete(operator.dropUntil(Number.MAX_SAFE_INTEGER));
+  await world.connect("m", durable);
+  await world.advance(200);
+  const { groups } = world.broker.sessions.sharedGroups.list({}, one);
+  expect(groups).toMatchObject([{ inFlight: 0, dropped: 1 }]);
+});

@@ -483,7 +483,7 @@ describe("users and rules of a node", () => {
       ...{ code: 0, out: 'added "bob"\n' },
     });
     expect(world.node.calls.at(-1)).toEqual({
-      ...{ name: "access.putUser", args: ["bob", "word", true] },
+      ...{ name: "access.putUser", args: ["bob", "word", true, "new"] },
     });
     const again = await withPassword("user", "add", "bob");
     expect([again.code, again.error]).toEqual([1, 'there is a user "bob" already\n']);

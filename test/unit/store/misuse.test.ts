@@ -46,6 +46,8 @@ const invalidCalls: Record<string, Call> = {
   "QoS 3": appendWith({ qos: 3 }),
   "an unknown form": appendWith({ form: "v3" }),
   "half a surrogate pair in a topic": appendWith({ topic: "a/\ud800" }),
+  "a topic of 1,025 levels": appendWith({ topic: "/".repeat(1024) }),
+  "a run with such a topic": runWith({ topics: ["a", "/".repeat(1024)] }),
   "an append without publisher": appendWith({ publisher: undefined }),
   "a packet id above 16 bits": appendWith({
     evidence: { incarnation: 1, ownerEpoch: 1, packetId: 70_000 },
@@ -102,6 +104,34 @@ describe("a store that is used without types", () => {
       expect(await amidOthers(call)).toEqual({ code: "STORE_ARGUMENT_INVALID", values });
     },
   );
+
+  test("takes a topic of 1,024 levels, and hands on what it has learned of it", async () => {
+    const m = machine();
+    const { store } = await m.boot();
+    await m.clock.complete(append(store, appendRequest("/".repeat(1023), "deep")));
+    await m.clock.complete(store.operator.rotate());
+    const reader = new Reader(store, ["#"], new Map());
+    await m.clock.runUntil(() => reader.subscriber.atTail);
+    expect(reader.values).toEqual(["deep"]);
+  });
+
+  test("takes one request object that is filled anew for each call", async () => {
+    const m = machine();
+    const { store } = await m.boot();
+    const epoch = await m.clock.complete(store.openWriter("w", "p"));
+    const writer = { name: "w", epoch, sequence: 0 };
+    const request = { ...appendRequest("", "", { publisher: "p" }), writer };
+    const texts = ["open", "21.5 degrees", "a longer one than both"];
+    const appends = texts.map((text, at) => {
+      writer.sequence++;
+      return append(store, Object.assign(request, { topic: `t/${at}`, frame: Buffer.from(text) }));
+    });
+    await m.clock.complete(Promise.all(appends));
+    const reader = new Reader(store, ["t/0", "t/1"], new Map());
+    await m.clock.runUntil(() => reader.subscriber.atTail);
+    expect(reader.values).toEqual(texts.slice(0, 2));
+    expect(store.writerResult({ ...writer, sequence: 1 }, "p")).toBeGreaterThan(0);
+  });
 
   test("refuses a key that would come back as another", async () => {
     const outcome = await amidOthers(put("\ud800", Buffer.from("v")));

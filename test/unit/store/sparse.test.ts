@@ -87,16 +87,22 @@ test("any byte changed gives a coded error, or a batch whose indexes lead to TTV
 });
 
 /** A dispatch over pools that offer nothing by themselves. */
-function idleDispatch(): { dispatch: SparseDispatch; ports: SubscriberPort<never>[] } {
+function idleDispatch() {
+  const inTurns: SubscriberPort<never>[] = [];
   const ports: SubscriberPort<never>[] = [];
-  const subscribe = <T>({ port }: SubscriberOptions<T>): Subscriber<T> => {
+  const subscribe = <T>({ port, sharesTurns }: SubscriberOptions<T>): Subscriber<T> => {
+    if (sharesTurns) inTurns.push(port);
     ports.push(port);
     const nothing = (): void => undefined;
     const calls = { close: nothing, setFilter: nothing, removeFilter: nothing };
     return { ...calls, positions: () => new Map(), atTail: true } as unknown as Subscriber<T>;
   };
   const options = { clock: new SimClock(), onReady: () => undefined };
-  return { dispatch: new SparseDispatch({ subscribe, refusal: undefined }, options), ports };
+  return {
+    dispatch: new SparseDispatch({ subscribe, refusal: undefined }, options),
+    ports,
+    inTurns,
+  };
 }
 const plain = { filters: [], positions: new Map(), window: 1 };
 
@@ -151,4 +157,10 @@ test("reports that nobody takes are added up: their number is bounded, their cou
   const { missed } = dispatch.take()!.subscriptions[0]!;
   expect(missed).toHaveLength(64);
   expect(missed.at(-1)).toMatchObject({ fromUs: 63, toUs: 1_000, count: 937 * 5, estimated: true });
+});
+
+test("of a crowd a thousand catch up in step, and the others in turns", () => {
+  const { dispatch, inTurns } = idleDispatch();
+  for (let id = 0; id < 1_200; id++) dispatch.add(id, plain);
+  expect(inTurns).toHaveLength(200);
 });
