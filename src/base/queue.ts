@@ -31,9 +31,4 @@ export class Queue<T> {
     }
     return this.#front.pop();
   }
-
-  /** Asks in no order. */
-  some(isWanted: (item: T) => boolean): boolean {
-    return this.#front.some(isWanted) || this.#back.some(isWanted);
-  }
 }

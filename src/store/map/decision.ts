@@ -1,6 +1,6 @@
-// A write to a map shard that is to be decided, and the conditions that it may have.
+// A write to a map shard that is to be decided, the conditions that it may have, and where it waits.
 
-import { type CodedError, isCodedError, toError } from "../../base/index.ts";
+import { type CodedError, isCodedError, Queue, SlimMap, toError } from "../../base/index.ts";
 import type { MapGuard, MapWrite, WriterStamp } from "../api.ts";
 import { storeErrors } from "../errors.ts";
 import type { Decided, ShardRequest } from "../verdict.ts";
@@ -36,8 +36,51 @@ export function withOwnValues(writes: readonly MapWrite[]): MapWrite[] {
   );
 }
 
+/** Decisions that wait for the disk, or behind one that does. */
+export class DecisionQueue {
+  readonly #queue = new Queue<Decision>();
+  /** How often each key is needed or written here. */
+  readonly #uses = new SlimMap<string, number>();
+
+  get first(): Decision | undefined {
+    return this.#queue.first;
+  }
+
+  /**
+   * A write without conditions passes those that wait, unless they share a key: a retained put must
+   * be in the log before the message that its caller appends next.
+   */
+  letsPass({ needs, writes, asked }: Decision): boolean {
+    if (this.#queue.size === 0) return true;
+    // Those of another node are decided in its order.
+    if (needs.length > 0 || asked !== undefined) return false;
+    return !writes.some(({ key }) => this.#uses.has(key));
+  }
+
+  push(decision: Decision): void {
+    this.#queue.push(queued(decision));
+    this.#useAll(decision, 1);
+  }
+
+  shift(): void {
+    const first = this.#queue.shift();
+    if (first !== undefined) this.#useAll(first, -1);
+  }
+
+  #useAll({ needs, writes }: Decision, delta: number): void {
+    for (const key of needs) this.#use(key, delta);
+    for (const { key } of writes) this.#use(key, delta);
+  }
+
+  #use(key: string, delta: number): void {
+    const count = (this.#uses.get(key) ?? 0) + delta;
+    if (count > 0) this.#uses.set(key, count);
+    else this.#uses.delete(key);
+  }
+}
+
 /** To wait in a queue. Its caller has gone on by then: what `decide` throws is its answer. */
-export function queued(decision: Decision): Decision {
+function queued(decision: Decision): Decision {
   const decide = (newest: Newest): CodedError | undefined => {
     try {
       return decision.decide(newest);
@@ -52,11 +95,6 @@ export function failureOf(fault: unknown): CodedError {
   return isCodedError(fault)
     ? fault
     : storeErrors.failed({ reason: toError(fault).message }, fault);
-}
-
-/** Whether it needs, or writes, one of these keys. */
-export function touches({ needs, writes }: Decision, keys: ReadonlySet<string>): boolean {
-  return needs.some((key) => keys.has(key)) || writes.some(({ key }) => keys.has(key));
 }
 
 export function guardsError(guards: readonly MapGuard[], newest: Newest): CodedError | undefined {

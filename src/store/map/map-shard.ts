@@ -45,12 +45,11 @@ import { WriterTable } from "../writers.ts";
 import {
   type Asked,
   type Decision,
+  DecisionQueue,
   failureOf,
   guardsError,
   type Newest,
   preconditionsError,
-  queued,
-  touches,
 } from "./decision.ts";
 import type { MapRoom } from "./map-room.ts";
 import type { MapMatch, MapSlab } from "./map-slab.ts";
@@ -99,7 +98,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   /** Kept from the first transaction on, and where other nodes may ask for one. */
   #recent: RecentWrites | undefined;
   readonly #proposed = new ProposedRows();
-  readonly #queue = new Queue<Decision>();
+  readonly #queue = new DecisionQueue();
   readonly #transactions = new TransactionRunner({
     get: (key) => this.get(key),
     list: (prefix, options) => this.list(prefix, options),
@@ -336,24 +335,12 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   #submit(decision: Decision): void {
     const error = this.writesError(decision.writes);
     if (error !== undefined) return decision.done(error, 0);
-    if (this.#waitsForNobody(decision) && decision.needs.every((key) => this.#peek(key))) {
+    if (this.#queue.letsPass(decision) && decision.needs.every((key) => this.#peek(key))) {
       this.#decide(decision, nothingLoaded);
       return;
     }
-    this.#queue.push(queued(decision));
+    this.#queue.push(decision);
     if (!this.#pumping) void this.#pump();
-  }
-
-  /**
-   * A write without conditions passes those that wait for the disk, unless they share a key: a
-   * retained put must be in the log before the message that its caller appends next.
-   */
-  #waitsForNobody({ needs, writes, asked }: Decision): boolean {
-    if (this.#queue.size === 0) return true;
-    // Those of another node are decided in its order.
-    if (needs.length > 0 || asked !== undefined) return false;
-    const keys = new Set(writes.map(({ key }) => key));
-    return !this.#queue.some((other) => touches(other, keys));
   }
 
   relieve(): void {

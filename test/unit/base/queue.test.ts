@@ -15,12 +15,8 @@ test("every order of seven pushes, unshifts and shifts gives what an array gives
         else if (step === "1") each.unshift(item);
         else (each === queue ? got : wanted).push(each.shift());
       }
-      got.push(
-        queue.size,
-        queue.first,
-        queue.some((each) => each === 2),
-      );
-      wanted.push(array.length, array[0], array.includes(2));
+      got.push(queue.size, queue.first);
+      wanted.push(array.length, array[0]);
     }
     expect(got.join()).toBe(wanted.join());
   }

@@ -66,3 +66,41 @@ test("a write that waited for the disk is answered when its decision throws", as
   expect(answers).toEqual([expect.any(String)]);
   expect(await m.clock.complete(rowsOf(shard, "k/"))).toEqual(["k/b=b"]);
 });
+
+test("a write without conditions does not look at each of those that wait for the disk", async () => {
+  const { shard, m } = await open();
+  let lookCount = 0;
+  const written: Array<Promise<unknown>> = [];
+  for (let n = 0; n < 500; n++) {
+    const guarded = {
+      get key() {
+        lookCount++;
+        return `guarded/${n}`;
+      },
+      value: undefined,
+    };
+    const guards = [{ key: `guarded/${n}`, timeUs: undefined }];
+    written.push(new Promise((resolve) => shard.write([guarded], guards, resolve)));
+    const blind = { key: `blind/${n}`, value: undefined };
+    written.push(new Promise((resolve) => shard.write([blind], [], resolve)));
+  }
+  expect(lookCount).toBeLessThan(10 * 500);
+  expect(new Set(await m.clock.complete(Promise.all(written)))).toEqual(new Set([undefined]));
+});
+
+test("a key holds writes back until the last that waits with it is decided, and no longer", async () => {
+  const { shard, m } = await open();
+  const order: string[] = [];
+  const write = (name: string, key: string, guard?: string): void => {
+    const guards = guard === undefined ? [] : [{ key: guard, timeUs: undefined }];
+    shard.write([{ key, value: undefined }], guards, () => order.push(name));
+  };
+  // Refused as it is decided, while the next one waits.
+  shard.write([{ key: "k", value: undefined }], [{ key: "once", timeUs: 1 }], () => {
+    write("held", "k");
+    write("passing", "once");
+  });
+  write("second", "k", "other");
+  await m.clock.runUntil(() => order.length === 3);
+  expect(order).toEqual(["passing", "second", "held"]);
+});
