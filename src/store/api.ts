@@ -229,7 +229,10 @@ export interface MapWatcher {
   replaced(): Promise<void> | undefined;
 }
 
-/** Reads of a transaction: each is remembered and checked for conflicts at commit. */
+/**
+ * Reads of a transaction: each is remembered and checked for conflicts at commit. A call that throws
+ * has done nothing; once the body has ended each throws STORE_ARGUMENT_INVALID.
+ */
 export interface MapTransaction {
   get(key: string): Promise<MapEntry | undefined>;
   /** Entries whose key begins with `prefix`, in key order. */

@@ -4,7 +4,7 @@
 import type { CodedError } from "../../base/index.ts";
 import { isCodedError } from "../../base/index.ts";
 import type { MapEntry, MapTransaction, MapWrite } from "../api.ts";
-import { invalid } from "../arguments.ts";
+import { invalid, isText } from "../arguments.ts";
 import { storeErrors } from "../errors.ts";
 
 /** What a transaction wants to commit. */
@@ -97,6 +97,7 @@ class Transaction implements MapTransaction {
   readonly #absent = new Set<string>();
   readonly #writes = new Map<string, Uint8Array | undefined>();
   #bytes = 0;
+  #hasEnded = false;
 
   constructor(source: TransactionSource, attempt: number) {
     this.#source = source;
@@ -118,19 +119,18 @@ class Transaction implements MapTransaction {
     // Without a value it would delete.
     if (value === undefined) throw invalid("a value", "bytes");
     // A copy: the caller may use its memory again before the commit, which refuses what is no bytes.
-    this.#schedule(key, value instanceof Uint8Array ? Buffer.from(value) : value);
+    this.#schedule([key], value instanceof Uint8Array ? Buffer.from(value) : value);
   }
 
   delete(key: string): void {
-    this.#schedule(key, undefined);
+    this.#schedule([key], undefined);
   }
 
   async deletePrefix(prefix: string): Promise<number> {
     const put = [...this.#writes.keys()].filter((key) => key.startsWith(prefix));
     // One more than may be deleted: the limit refuses it.
     const there = await this.list(prefix, transactionOperationsMax + 1);
-    for (const key of put) this.#schedule(key, undefined);
-    for (const { key } of there) this.#schedule(key, undefined);
+    this.#schedule([...new Set([...put, ...there.map(({ key }) => key)])], undefined);
     return there.length;
   }
 
@@ -143,13 +143,18 @@ class Transaction implements MapTransaction {
   }
 
   #remember(set: Set<string>, name: string): void {
-    set.add(name);
+    if (this.#hasEnded) throw invalid("tx", "running");
+    // It may be sent to the leader.
+    if (!isText(name)) throw invalid("a key or prefix", "text");
     const reads = this.#keys.size + this.#prefixes.size + this.#present.size + this.#absent.size;
-    if (reads <= transactionReadsMax) return;
-    throw storeErrors.limitReached({ limit: "reads of a transaction", max: transactionReadsMax });
+    if (reads >= transactionReadsMax && !set.has(name)) {
+      throw storeErrors.limitReached({ limit: "reads of a transaction", max: transactionReadsMax });
+    }
+    set.add(name);
   }
 
   finish(): Commit {
+    this.#hasEnded = true;
     return {
       attempt: this.#attempt,
       readUs: this.#readUs,
@@ -160,11 +165,18 @@ class Transaction implements MapTransaction {
     };
   }
 
-  #schedule(key: string, value: Uint8Array | undefined): void {
-    this.#writes.set(key, value);
-    this.#bytes += key.length + (value?.length ?? 0);
-    const error = limitError(this.#writes.size, this.#bytes);
+  /** All or none: the body may catch the refusal, and commit. REQUIRES: no key twice. */
+  #schedule(keys: readonly string[], value: Uint8Array | undefined): void {
+    if (this.#hasEnded) throw invalid("tx", "running");
+    let [operations, bytes] = [this.#writes.size, this.#bytes];
+    for (const key of keys) {
+      if (!this.#writes.has(key)) operations++;
+      bytes += key.length + (value?.length ?? 0);
+    }
+    const error = limitError(operations, bytes);
     if (error !== undefined) throw error;
+    for (const key of keys) this.#writes.set(key, value);
+    this.#bytes = bytes;
   }
 }
 

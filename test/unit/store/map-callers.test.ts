@@ -1,7 +1,7 @@
 // Map shards under callers whose keys look like filters, and who use their memory again.
 
 import { expect, test } from "vitest";
-import type { MapShard } from "../../../src/store/index.ts";
+import type { MapShard, MapTransaction } from "../../../src/store/index.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
 async function open(): Promise<{ shard: MapShard; m: StoreMachine }> {
@@ -103,4 +103,39 @@ test("a key holds writes back until the last that waits with it is decided, and 
   write("second", "k", "other");
   await m.clock.runUntil(() => order.length === 3);
   expect(order).toEqual(["passing", "second", "held"]);
+});
+
+const v = Buffer.from("v");
+
+test.each<[string, (tx: MapTransaction) => unknown]>([
+  ["a put", (tx) => tx.put("k/large", Buffer.alloc(1024 * 1024))],
+  ["a range", (tx) => tx.deletePrefix("k/")],
+  [
+    "a precondition",
+    (tx) => {
+      for (let n = 0; n < 10_000; n++) void tx.get(`other/${n}`);
+      tx.assertAbsent("k/0");
+    },
+  ],
+])("%s that a limit refused is not committed, though the body goes on", async (_, refused) => {
+  const { shard, m } = await open();
+  const rows = Array.from({ length: 1_001 }, (_, n) => ({ key: `k/${n}`, value: v }));
+  await m.clock.complete(new Promise((resolve) => shard.write(rows, [], resolve)));
+  const done = shard.transact(async (tx) => {
+    tx.put("before", v);
+    await expect(async () => refused(tx)).rejects.toMatchObject({ code: "STORE_LIMIT_REACHED" });
+    tx.put("behind", v);
+  });
+  await m.clock.complete(done);
+  expect(await m.clock.complete(rowsOf(shard, "be"))).toEqual(["before=v", "behind=v"]);
+  expect(await m.clock.complete(shard.list("k/", { countMax: 2_000 }))).toHaveLength(1_001);
+});
+
+test("a transaction whose body has ended takes no more calls", async () => {
+  const { shard, m } = await open();
+  const { value: tx } = await m.clock.complete(shard.transact(async (tx) => tx));
+  const calls = [() => tx.put("k", v), () => tx.assertAbsent("k"), () => tx.deletePrefix("k")];
+  for (const call of calls) {
+    await expect(async () => call()).rejects.toMatchObject({ code: "STORE_ARGUMENT_INVALID" });
+  }
 });
