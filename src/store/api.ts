@@ -301,6 +301,8 @@ export interface MapShard {
   /**
    * Optimistic transaction; runs `body` again on a conflict, at most 8 times. One that puts ends
    * with STORE_QUOTA_EXCEEDED or STORE_VOLUME_LOW where this node has no room; reads and deletes pass.
+   * A run may read a state that never was, and is repeated then, also if it throws. What it throws is
+   * passed on where its reads still hold, where they cannot be checked, and from the last run.
    */
   transact<T>(body: (tx: MapTransaction) => Promise<T>): Promise<{ timeUs: number; value: T }>;
   /** Tells of rows under `prefix` from now on; what is there already has to be listed. */

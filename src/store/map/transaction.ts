@@ -1,5 +1,6 @@
 // Optimistic transactions: the body reads applied state and schedules writes; what it read is
 // checked for later writes when the shard decides. Reads do not see the transaction's own writes.
+// They are of no snapshot, so what a body throws counts only where its reads pass that check too.
 
 import type { CodedError } from "../../base/index.ts";
 import { isCodedError } from "../../base/index.ts";
@@ -75,13 +76,29 @@ export class TransactionRunner {
     attempt: number,
   ): Promise<{ timeUs: number; value: T } | "conflict"> {
     const tx = new Transaction(this.#host, attempt);
-    const value = await body(tx);
+    let value: T;
+    try {
+      value = await body(tx);
+    } catch (error) {
+      const commit = tx.finish();
+      if (attempt < attemptsMax && (await this.#isOvertaken(commit))) return "conflict";
+      throw error;
+    }
     try {
       return { timeUs: await this.#host.commit(tx.finish()), value };
     } catch (error) {
       if (!isCodedError(error, "STORE_TX_CONFLICT") || attempt >= attemptsMax) throw error;
       return "conflict";
     }
+  }
+
+  /** Commits the reads alone. False also where that fails: the body's error says more. */
+  async #isOvertaken(commit: Commit): Promise<boolean> {
+    if (commit.reads.keys.length + commit.reads.prefixes.length === 0) return false;
+    return this.#host.commit({ ...commit, present: [], absent: [], writes: [] }).then(
+      () => false,
+      (error: unknown) => isCodedError(error, "STORE_TX_CONFLICT"),
+    );
   }
 }
 

@@ -183,6 +183,57 @@ describe("transactions", () => {
   });
 });
 
+describe("a body that throws", () => {
+  const own = new Error("its own");
+
+  /** `between` runs between its reads; it throws where they differ. */
+  async function compare(between: (run: number, shard: MapShard, m: StoreMachine) => unknown) {
+    const { m, shard } = await boot();
+    let runs = 0;
+    const done = shard.transact(async (tx) => {
+      tx.put(`run/${++runs}`, text("x"));
+      const a = await tx.get("a");
+      await between(runs, shard, m);
+      if ((await tx.get("b"))?.timeUs !== a?.timeUs) throw own;
+    });
+    const error = await m.clock.complete(done.then(() => undefined).catch((fault) => fault));
+    const rows = await m.clock.complete(shard.list("run/", { countMax: 10 }));
+    return { error, runs, keys: rows.map(({ key }) => key) };
+  }
+
+  const writeBoth = (shard: MapShard) => {
+    const writes = ["a", "b"].map((key) => ({ key, value: text("x") }));
+    return new Promise((resolve) => shard.write(writes, [], resolve));
+  };
+
+  test("runs again where it has read a state that never was", async () => {
+    const outcome = await compare((run, shard) => run === 1 && writeBoth(shard));
+    expect(outcome).toEqual({ error: undefined, runs: 2, keys: ["run/2"] });
+  });
+
+  test("has its error passed on once its reads hold, and writes nothing", async () => {
+    const outcome = await compare((run, shard) => write(shard, run === 1 ? "b" : "other", "x"));
+    expect(outcome).toEqual({ error: own, runs: 2, keys: [] });
+  });
+
+  test("has its error passed on from the eighth run", async () => {
+    expect(await compare((_, shard) => writeBoth(shard))).toEqual({
+      error: own,
+      runs: 8,
+      keys: [],
+    });
+  });
+
+  test("has its error passed on where its reads cannot be checked", async () => {
+    const outcome = await compare(async (_, shard, m) => {
+      await writeBoth(shard);
+      m.disk.inject({ on: "fdatasync", path: "data/log", fails: "EIO" });
+      await writeBoth(shard);
+    });
+    expect(outcome).toEqual({ error: own, runs: 1, keys: [] });
+  });
+});
+
 describe("guards", () => {
   test("a write goes ahead only while its guarded key is what it was", async () => {
     const { m, shard } = await boot();
