@@ -145,7 +145,7 @@ export class MapSlab {
   async #list(prefix: string, options: MapPage): Promise<MapEntry[]> {
     const start = encodeMapKey(prefix);
     const { afterKey, countMax } = options;
-    const from = afterKey === undefined ? { gte: start } : { gt: encodeMapKey(afterKey) };
+    const from = lowerBound(start, afterKey);
     const range = start.length === 0 ? from : { lt: prefixEnd(start), ...from };
     const cursor = await this.#kv.cursor({ ...range, keys: "text" });
     const entries: MapEntry[] = [];
@@ -178,13 +178,11 @@ export class MapSlab {
   }
 
   async #match(prefix: string, filter: string, options: MapPage): Promise<MapMatch> {
-    const { afterKey } = options;
     // "retained/" and "retained" name the same level: `list` takes the former.
     const level = prefix.endsWith("/") ? prefix.slice(0, -1) : prefix;
     const words = filter.split("/");
     const { gte, lt } = branchOf(level, words);
-    const range = afterKey === undefined ? { gte, lt } : { gt: encodeMapKey(afterKey), lt };
-    const cursor = await this.#kv.cursor(range);
+    const cursor = await this.#kv.cursor({ ...lowerBound(gte, options.afterKey), lt });
     const entries: MapEntry[] = [];
     const add = fillerOf(entries, options);
     try {
@@ -345,6 +343,12 @@ export class MapSlab {
   #hasUnwritten(prefix: string): boolean {
     return this.#overlay.hasPrefix(prefix) || this.#sealed.hasPrefix(prefix);
   }
+}
+
+/** The later of the two. */
+function lowerBound(gte: Buffer, afterKey: string | undefined): { gte: Buffer } | { gt: Buffer } {
+  const gt = afterKey === undefined ? undefined : encodeMapKey(afterKey);
+  return gt === undefined || gt.compare(gte) < 0 ? { gte } : { gt };
 }
 
 /** What it returns adds a row, and says whether there is room for another. */

@@ -139,3 +139,22 @@ test("a transaction whose body has ended takes no more calls", async () => {
     await expect(async () => call()).rejects.toMatchObject({ code: "STORE_ARGUMENT_INVALID" });
   }
 });
+
+async function openWith(...keys: string[]): ReturnType<typeof open> {
+  const { shard, m } = await open();
+  const rows = keys.map((key) => ({ key, value: v }));
+  await m.clock.complete(new Promise((resolve) => shard.write(rows, [], resolve)));
+  return { shard, m };
+}
+
+test.each([
+  ["a", ["c/1", "c/2"]],
+  ["c/1", ["c/2"]],
+  ["d", []],
+])("a page behind %s has only keys under its prefix", async (afterKey, keys) => {
+  const { shard, m } = await openWith("a/1", "b/1", "c", "c/1", "c/2", "d/1");
+  const page = { afterKey, countMax: 10 };
+  const listed = await m.clock.complete(shard.list("c/", page));
+  const { entries } = await m.clock.complete(shard.match("c", "+", page));
+  for (const found of [listed, entries]) expect(found.map(({ key }) => key)).toEqual(keys);
+});
