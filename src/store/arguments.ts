@@ -29,6 +29,7 @@ const wants = {
   text: "a string without half a surrogate pair",
   whole: "a whole number from 0 to 2^53 - 1",
   positive: "a number above 0",
+  amount: "a number of at least 0",
   running: "used before the body of its transaction has ended",
   bytes: "a Buffer or Uint8Array",
   flag: "true or false",

@@ -60,7 +60,12 @@ export function mapKeyError(key: string): CodedError | undefined {
   return storeErrors.keyInvalid({ reason: `${sizeBytes} bytes are above ${mapKeyBytesMax}` });
 }
 
-/** REQUIRES: `mapKeyError` had nothing to say, or the key is only looked for. */
+/** False: it is no key, nor a part of one, and would be encoded as another text. */
+export function isKeyText(text: string): boolean {
+  return text.isWellFormed() && !text.includes(separator);
+}
+
+/** REQUIRES: `isKeyText`, or it is only a position. */
 export function encodeMapKey(key: string): Buffer {
   return encodeMapKeyIn(key, Buffer.allocUnsafe(key.length));
 }

@@ -17,11 +17,12 @@ import {
 } from "../../base/index.ts";
 import type { KvBatch } from "../../kv/index.ts";
 import type { MapEntry, MapPage } from "../api.ts";
+import { invalid } from "../arguments.ts";
 import { type CopyPage, readPage } from "../copies/copy-source.ts";
 import type { DurableKv } from "../durable-kv.ts";
 import { storeErrors } from "../errors.ts";
 import { prefixEnd } from "../shard-store.ts";
-import { decodeMapKey, encodeMapKey, encodeMapKeyIn } from "./keys.ts";
+import { decodeMapKey, encodeMapKey, encodeMapKeyIn, isKeyText } from "./keys.ts";
 import type { MapCopier, MapCopyPoint } from "./map-copy.ts";
 import { branchOf, scanMatching } from "./match.ts";
 import { Overlay } from "./overlay.ts";
@@ -128,6 +129,7 @@ export class MapSlab {
   load(key: string): Promise<Version> {
     const known = this.peek(key);
     if (known !== undefined) return Promise.resolve(known);
+    if (!isKeyText(key)) return Promise.resolve(absent);
     const underway = this.#loads.get(key);
     if (underway !== undefined) return underway.version;
     const load: Load = { version: Promise.resolve(absent), overtaken: false };
@@ -137,6 +139,7 @@ export class MapSlab {
   }
 
   async list(prefix: string, options: MapPage): Promise<MapEntry[]> {
+    if (countOf(options) === 0 || !isKeyText(prefix)) return [];
     await this.#settled(prefix);
     if (this.#kv.isEmpty) return [];
     return this.#kv.steady(() => this.#list(prefix, options));
@@ -163,6 +166,7 @@ export class MapSlab {
   }
 
   async scan(prefix: string, visit: (key: string, value: Buffer) => void): Promise<void> {
+    if (!isKeyText(prefix)) return;
     await this.#settled(prefix);
     const gte = encodeMapKey(prefix);
     const range = gte.length === 0 ? {} : { gte, lt: prefixEnd(gte) };
@@ -173,6 +177,9 @@ export class MapSlab {
   }
 
   async match(prefix: string, filter: string, options: MapPage): Promise<MapMatch> {
+    if (countOf(options) === 0 || !isKeyText(prefix) || !isKeyText(filter)) {
+      return { entries: [], nextAfterKey: undefined, keysRead: 0 };
+    }
     await this.#settled(prefix);
     return this.#kv.steady(() => this.#match(prefix, filter, options));
   }
@@ -343,6 +350,13 @@ export class MapSlab {
   #hasUnwritten(prefix: string): boolean {
     return this.#overlay.hasPrefix(prefix) || this.#sealed.hasPrefix(prefix);
   }
+}
+
+/** Programs without types may give none. */
+function countOf(page: MapPage | undefined): number {
+  const countMax = page?.countMax;
+  if (typeof countMax === "number" && countMax >= 0) return countMax;
+  throw invalid("countMax", "amount");
 }
 
 /** The later of the two. */

@@ -158,3 +158,25 @@ test.each([
   const { entries } = await m.clock.complete(shard.match("c", "+", page));
   for (const found of [listed, entries]) expect(found.map(({ key }) => key)).toEqual(keys);
 });
+
+test("a match of no rows has none", async () => {
+  const { shard, m } = await openWith("a/1");
+  expect((await m.clock.complete(shard.match("a", "#", { countMax: 0 }))).entries).toEqual([]);
+});
+
+test.each(["a\u00001", "a/\ud800"])(
+  "%j, which no key holds, finds no other's row",
+  async (text) => {
+    const { shard, m } = await openWith("k/a/1", "k/a/\ufffd");
+    const key = `k/${text}`;
+    await m.clock.complete(rowsOf(shard, ""));
+    expect(await m.clock.complete(shard.get(key))).toBeUndefined();
+    expect(await m.clock.complete(rowsOf(shard, key))).toEqual([]);
+    await m.clock.complete(shard.scan(key, (found) => expect.unreachable(found)));
+    expect((await m.clock.complete(shard.match("k", text, { countMax: 9 }))).keysRead).toBe(0);
+    const guarded = new Promise((resolve) =>
+      shard.write([], [{ key, timeUs: undefined }], resolve),
+    );
+    expect(await m.clock.complete(guarded)).toBeUndefined();
+  },
+);

@@ -69,6 +69,12 @@ const invalidCalls: Record<string, Call> = {
   "an object as a value": put("k", {}),
   "a string as a value": put("k", "text"),
   "a put without value": put("k", undefined),
+  "a list without a count": (store) => store.state("").list("", {} as never),
+  "a match without a page": (store) => store.state("").match("a", "#", undefined as never),
+  "a transaction's list without a count": (store) =>
+    store.state("").transact((tx) => tx.list("", undefined as never)),
+  "a number as a precondition's key": (store) =>
+    store.state("").transact(async (tx) => tx.assertAbsent(1 as never)),
   "a hold from no time": (store) =>
     store.operator.hold("h", { afterUs: new Map([[store.logShards[0]!, Number.NaN]]) }),
   "an explanation since no time": ({ operator }) => operator.explain("#", { sinceUs: Number.NaN }),
