@@ -13,6 +13,7 @@ import {
   type CodedError,
   type Counters,
   createCounters,
+  isCodedError,
   Queue,
   toError,
 } from "../../base/index.ts";
@@ -226,9 +227,12 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     for (;;) {
       const slab = this.#slab;
       try {
+        // An empty store would answer, without the rows that only the log has.
+        if (slab.isClosed) throw storeErrors.closed();
         return await read(slab);
       } catch (error) {
-        if (slab === this.#slab) throw error;
+        if (slab !== this.#slab) continue;
+        throw slab.isClosed && isCodedError(error, "KV_CLOSED") ? storeErrors.closed() : error;
       }
     }
   }

@@ -90,6 +90,10 @@ export class MapSlab {
     this.#copier = copier;
   }
 
+  get isClosed(): boolean {
+    return this.#closed;
+  }
+
   /** `listener` runs once, when only a start can mend the slab. */
   onFailure(listener: (error: Error) => void): void {
     this.#onFailure = listener;

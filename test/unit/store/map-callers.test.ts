@@ -180,3 +180,17 @@ test.each(["a\u00001", "a/\ud800"])(
     expect(await m.clock.complete(guarded)).toBeUndefined();
   },
 );
+
+test.each([[[]], [["a/1"]]])("reads of a closed store say so, with the rows %j", async (keys) => {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
+  const { store } = await m.boot();
+  const shard = store.state("");
+  const rows = keys.map((key) => ({ key, value: v }));
+  await m.clock.complete(new Promise((resolve) => shard.write(rows, [], resolve)));
+  await m.clock.complete(store.close());
+  const page = { countMax: 9 };
+  const reads = [shard.get("a/1"), shard.list("", page), shard.match("a", "#", page)];
+  const outcomes = await m.clock.complete(Promise.allSettled([...reads, shard.scan("", () => 0)]));
+  for (const outcome of outcomes)
+    expect(outcome).toMatchObject({ reason: { code: "STORE_CLOSED" } });
+});
