@@ -49,6 +49,8 @@ export function putRecord(topic: string, timeUs: number): WriteRecord {
 
 /** So many pairs of a read and a later write are compared without an index. */
 const plainPairsMax = 256;
+/** So many writes in a row are sorted together, for the reads of prefixes. */
+const stretchWrites = 256;
 
 export class RecentWrites {
   readonly #settings: ConflictSettings;
@@ -59,6 +61,8 @@ export class RecentWrites {
   #floorUs: number;
   /** Of the first `count` writes: the last time of each topic, and of any filter. Made when needed. */
   #index: { count: number; readonly topicsUs: Map<string, number>; filtersUs: number } | undefined;
+  /** The topics of a stretch of writes, sorted, by the place of its first. Made when needed. */
+  readonly #stretches = new Map<number, readonly string[] | "filters">();
 
   constructor(claimTimeUs: number, settings: ConflictSettings = conflictSettingsDefault) {
     this.#floorUs = claimTimeUs;
@@ -90,10 +94,26 @@ export class RecentWrites {
     for (const read of isFew ? reads : this.#doubted(reads, readTimeUs)) {
       for (let index = first; index < this.#writes.length; index++) {
         const write = this.#writes[index] as WriteRecord;
-        if (touches(write, read)) return { kind: "overtaken", write };
+        if (index % stretchWrites === 0 && this.#isSpared(read, index)) index += stretchWrites - 1;
+        else if (touches(write, read)) return { kind: "overtaken", write };
       }
     }
     return undefined;
+  }
+
+  /** It is of a prefix that no topic has in the whole stretch which begins at `from`. */
+  #isSpared({ target, isPrefix }: ReadRecord, from: number): boolean {
+    const to = from + stretchWrites;
+    if (!isPrefix || typeof target !== "string" || to > this.#writes.length) return false;
+    let topics = this.#stretches.get(from);
+    if (topics === undefined) {
+      const targets = this.#writes.slice(from, to).map((write) => write.target);
+      topics = targets.every((each) => typeof each === "string") ? targets.sort() : "filters";
+      this.#stretches.set(from, topics);
+    }
+    if (topics === "filters") return false;
+    const next = topics[firstAfter(topics, 0, (topic) => (topic < target ? 0 : 1))];
+    return next === undefined || !next.startsWith(target);
   }
 
   /** Without the reads of single topics that nothing was written to since. */
@@ -114,9 +134,7 @@ export class RecentWrites {
 
   /** Lets go of all writes up to a time: what was read before it is told to start again. */
   forgetThrough(timeUs: number): void {
-    this.#writes = this.#writes.slice(this.#firstAfter(timeUs));
-    this.#start = 0;
-    this.#index = undefined;
+    this.#keepFrom(this.#firstAfter(timeUs));
     this.#floorUs = Math.max(this.#floorUs, timeUs);
   }
 
@@ -130,9 +148,14 @@ export class RecentWrites {
     }
     // Moving the rest costs as much as was forgotten since the last move.
     if (this.#start < 1024 || this.#start * 2 < writes.length) return;
-    this.#writes = writes.slice(this.#start);
+    this.#keepFrom(this.#start);
+  }
+
+  #keepFrom(index: number): void {
+    this.#writes = this.#writes.slice(index);
     this.#start = 0;
     this.#index = undefined;
+    this.#stretches.clear();
   }
 
   #firstAfter(timeUs: number): number {

@@ -127,3 +127,36 @@ test("a check of many reads looks at each later write once, and so do many check
   for (let at = 0; at < 2; at++) record("read/6", 20_000_000);
   expect(window.check(reads, 19_000_000)).toMatchObject({ write: { target: "read/6" } });
 });
+
+const readPrefix = (target: string): ReadRecord => ({ ...readTopic(target), isPrefix: true });
+
+test("checks of prefixes do not each look at every later write", () => {
+  const window = new RecentWrites(0);
+  let lookCount = 0;
+  for (let at = 1; at <= 4000; at++) {
+    expect(window.check([readPrefix(`job-${at}-`)], 0)).toBeUndefined();
+    const get = (write: WriteRecord, field: keyof WriteRecord) => {
+      if (field === "target") lookCount++;
+      return write[field];
+    };
+    window.record(new Proxy(putRecord(`job-${at}-a`, at), { get }));
+  }
+  expect(lookCount).toBeLessThan(4000 * 200);
+});
+
+test("a prefix is overtaken by a write at any place of a long window, and by no earlier one", () => {
+  const window = new RecentWrites(0);
+  for (let at = 1; at <= 1000; at++) window.record(putRecord(`${at}/a`, at));
+  for (const floorUs of [0, 100]) {
+    window.forgetThrough(floorUs);
+    for (let at = floorUs + 1; at <= 1000; at++) {
+      for (const read of [readPrefix(`${at}/`), readPrefix(`${at}/a`)]) {
+        expect(window.check([read], floorUs)).toMatchObject({ write: { timeUs: at } });
+        expect(window.check([read], at)).toBeUndefined();
+      }
+    }
+  }
+  window.record(deleteRange("#", 1001));
+  for (let at = 1002; at < 1500; at++) window.record(putRecord("other", at));
+  expect(window.check([readPrefix("none")], 100)).toMatchObject({ write: { timeUs: 1001 } });
+});
