@@ -1,4 +1,4 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import type { MapWatcher } from "../../../src/store/index.ts";
 import { MapWatches } from "../../../src/store/map/watches.ts";
 
@@ -79,4 +79,37 @@ test("an exchange that cannot be gone through is told, and holds up no barrier",
   watches.replaced();
   await watches.settled;
   expect(lost).toHaveLength(1);
+});
+
+test.each([0, 100])(
+  "watchers are told in the order in which they came, beside %d others",
+  (count) => {
+    const { watches } = rig();
+    const told: number[] = [];
+    const add = (prefix: string, name: number) =>
+      watches.add(prefix, { applied: () => told.push(name), replaced: () => undefined });
+    const others = Array.from({ length: count }, (_, n) => add(`other/${n}`, -1));
+    const cancels = ["a/b", "", "a/", "a/b", "a/bc", "a"].map(add);
+    watches.applied("a/b", value);
+    expect(told.splice(0)).toEqual([0, 1, 2, 3, 5]);
+    for (const at of [0, 2]) cancels[at]!();
+    add("a/", 6);
+    // A second time it takes nobody else's place away.
+    cancels[2]!();
+    watches.applied("a/b", value);
+    for (const cancel of others) cancel();
+    watches.applied("a/b", value);
+    expect(told).toEqual([1, 3, 5, 6, 1, 3, 5, 6]);
+  },
+);
+
+test("a row is not compared with each of many watches", () => {
+  const { watches } = rig();
+  const told: string[] = [];
+  for (let n = 0; n < 1000; n++) watches.add(`device/${n}/`, heard(told));
+  const compare = vi.spyOn(String.prototype, "startsWith");
+  watches.applied("device/7/a", value);
+  const compareCount = compare.mock.calls.length;
+  compare.mockRestore();
+  expect([told, compareCount]).toEqual([["device/7/a=v"], 1]);
 });
