@@ -17,11 +17,12 @@ import {
 } from "../../base/index.ts";
 import type { KvBatch } from "../../kv/index.ts";
 import type { MapEntry, MapPage } from "../api.ts";
+import { invalid } from "../arguments.ts";
 import { type CopyPage, readPage } from "../copies/copy-source.ts";
 import type { DurableKv } from "../durable-kv.ts";
 import { storeErrors } from "../errors.ts";
 import { prefixEnd } from "../shard-store.ts";
-import { decodeMapKey, encodeMapKey, encodeMapKeyIn } from "./keys.ts";
+import { decodeMapKey, encodeMapKey, encodeMapKeyIn, isKeyText } from "./keys.ts";
 import type { MapCopier, MapCopyPoint } from "./map-copy.ts";
 import { branchOf, scanMatching } from "./match.ts";
 import { Overlay } from "./overlay.ts";
@@ -89,6 +90,10 @@ export class MapSlab {
     this.#copier = copier;
   }
 
+  get isClosed(): boolean {
+    return this.#closed;
+  }
+
   /** `listener` runs once, when only a start can mend the slab. */
   onFailure(listener: (error: Error) => void): void {
     this.#onFailure = listener;
@@ -128,6 +133,7 @@ export class MapSlab {
   load(key: string): Promise<Version> {
     const known = this.peek(key);
     if (known !== undefined) return Promise.resolve(known);
+    if (!isKeyText(key)) return Promise.resolve(absent);
     const underway = this.#loads.get(key);
     if (underway !== undefined) return underway.version;
     const load: Load = { version: Promise.resolve(absent), overtaken: false };
@@ -137,6 +143,7 @@ export class MapSlab {
   }
 
   async list(prefix: string, options: MapPage): Promise<MapEntry[]> {
+    if (countOf(options) === 0 || !isKeyText(prefix)) return [];
     await this.#settled(prefix);
     if (this.#kv.isEmpty) return [];
     return this.#kv.steady(() => this.#list(prefix, options));
@@ -145,7 +152,7 @@ export class MapSlab {
   async #list(prefix: string, options: MapPage): Promise<MapEntry[]> {
     const start = encodeMapKey(prefix);
     const { afterKey, countMax } = options;
-    const from = afterKey === undefined ? { gte: start } : { gt: encodeMapKey(afterKey) };
+    const from = lowerBound(start, afterKey);
     const range = start.length === 0 ? from : { lt: prefixEnd(start), ...from };
     const cursor = await this.#kv.cursor({ ...range, keys: "text" });
     const entries: MapEntry[] = [];
@@ -163,6 +170,7 @@ export class MapSlab {
   }
 
   async scan(prefix: string, visit: (key: string, value: Buffer) => void): Promise<void> {
+    if (!isKeyText(prefix)) return;
     await this.#settled(prefix);
     const gte = encodeMapKey(prefix);
     const range = gte.length === 0 ? {} : { gte, lt: prefixEnd(gte) };
@@ -173,18 +181,19 @@ export class MapSlab {
   }
 
   async match(prefix: string, filter: string, options: MapPage): Promise<MapMatch> {
+    if (countOf(options) === 0 || !isKeyText(prefix) || !isKeyText(filter)) {
+      return { entries: [], nextAfterKey: undefined, keysRead: 0 };
+    }
     await this.#settled(prefix);
     return this.#kv.steady(() => this.#match(prefix, filter, options));
   }
 
   async #match(prefix: string, filter: string, options: MapPage): Promise<MapMatch> {
-    const { afterKey } = options;
     // "retained/" and "retained" name the same level: `list` takes the former.
     const level = prefix.endsWith("/") ? prefix.slice(0, -1) : prefix;
     const words = filter.split("/");
     const { gte, lt } = branchOf(level, words);
-    const range = afterKey === undefined ? { gte, lt } : { gt: encodeMapKey(afterKey), lt };
-    const cursor = await this.#kv.cursor(range);
+    const cursor = await this.#kv.cursor({ ...lowerBound(gte, options.afterKey), lt });
     const entries: MapEntry[] = [];
     const add = fillerOf(entries, options);
     try {
@@ -345,6 +354,19 @@ export class MapSlab {
   #hasUnwritten(prefix: string): boolean {
     return this.#overlay.hasPrefix(prefix) || this.#sealed.hasPrefix(prefix);
   }
+}
+
+/** Programs without types may give none. */
+function countOf(page: MapPage | undefined): number {
+  const countMax = page?.countMax;
+  if (typeof countMax === "number" && countMax >= 0) return countMax;
+  throw invalid("countMax", "amount");
+}
+
+/** The later of the two. */
+function lowerBound(gte: Buffer, afterKey: string | undefined): { gte: Buffer } | { gt: Buffer } {
+  const gt = afterKey === undefined ? undefined : encodeMapKey(afterKey);
+  return gt === undefined || gt.compare(gte) < 0 ? { gte } : { gt };
 }
 
 /** What it returns adds a row, and says whether there is room for another. */
