@@ -126,8 +126,8 @@ export class RetentionKeeper {
 
   /**
    * What has to go for the database to fit its bytes without `uncounted`, as far as it can go now and
-   * here: the oldest of all shards, of which every leader drops its own. Where some shards lie elsewhere,
-   * those here give their share.
+   * here: the oldest of all shards, of which every leader drops its own. Where some shards lie
+   * elsewhere, those here give their share.
    */
   #excessOf(
     { logs, placed, retention }: RetainedDatabase,

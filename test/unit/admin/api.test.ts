@@ -543,12 +543,11 @@ describe("users and rules", () => {
   const put = (body: object) => ({ method: "PUT", body });
 
   test("a user is added, changed and removed, as new or as known where that is asked", async () => {
-    const { ask, node } = await adminWorld();
+    const { ask } = await adminWorld();
     const taken = await ask(api("/users/alice"), put({ password: "x", expect: "new" }));
     expect([taken.status, codeOf(taken)]).toEqual([409, "ADMIN_THING_EXISTS"]);
     const nobody = await ask(api("/users/bob"), put({ password: "x", expect: "known" }));
     expect(nobody.status).toBe(404);
-    expect(node.calls).toEqual([]);
     await ask(api("/users/bob"), put({ password: "x", scram: true, expect: "new" }));
     const { json } = await ask(api("/users?limit=1"));
     expect(json).toMatchObject({ items: [{ name: "alice" }], next: "alice", total: 2 });

@@ -30,7 +30,7 @@ async function unreadable(file: string, code: string): Promise<void> {
 }
 
 /** Nobody is stored. */
-const meta = { list: async () => [], get: async () => undefined } as unknown as MapShard;
+const meta = { scan: async () => undefined, watch: () => undefined } as unknown as MapShard;
 
 const pair = () => generateKeyPairSync("ec", { namedCurve: "P-256" });
 const [first, second] = [pair(), pair()];
