@@ -360,12 +360,17 @@ class ClassicKv implements Kv {
     return this.#read(() => this.#level.approximateSize(gte, lt));
   }
 
+  /** A range without keys: only the memtable is written. */
+  flush(): Promise<void> {
+    return this.#compactRange(emptyKey, emptyKey);
+  }
+
   // LevelDB writes rows and what deleted them into one table, which it merges with the levels above
   // it only: a table that lies deepest keeps both. So each stretch of keys gets a new write at either
   // end, which makes a table above all that the stretch has. Stretch by stretch: all stores share
   // LevelDB's one thread.
   async compact(): Promise<void> {
-    await this.#compactRange(emptyKey, emptyKey);
+    await this.flush();
     for (let from: Buffer | undefined = emptyKey; from !== undefined; ) {
       const next: Buffer | undefined = await this.#endOfStretch(from);
       await this.#renew([from, next ?? lastKey]);

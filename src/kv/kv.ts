@@ -127,6 +127,8 @@ export interface Kv {
   writeBack?(): Promise<void>;
   /** Bytes on disk of a key range, roughly: what is still in memory does not count. */
   approximateBytes(range: KvRange): Promise<number>;
+  /** Makes a table of what is in memory, where its write log takes more room. Proves nothing. */
+  flush?(): Promise<void>;
   /** Rewrites everything as tables in order: what was deleted gives its room back. */
   compact(): Promise<void>;
   /** Waits for the batches under way, does not sync. Idempotent. Closes the cursors. */

@@ -246,10 +246,19 @@ export class DurableKv {
   }
 
   /** Rewrites what is stored as tables in order: deleted rows give their room back. */
-  async compact(): Promise<void> {
+  compact(): Promise<void> {
+    return this.#rewrite((kv) => kv.compact());
+  }
+
+  /** What lies in its write log becomes a table, which is compressed. */
+  flush(): Promise<void> {
+    return this.#rewrite(async (kv) => kv.flush?.());
+  }
+
+  async #rewrite(work: (kv: Kv) => Promise<void>): Promise<void> {
     await this.#usable();
     if (this.#closing !== undefined) throw storeErrors.closed();
-    await this.#kv.compact().catch(async (error: unknown) => {
+    await work(this.#kv).catch(async (error: unknown) => {
       // It writes too, and the next sync would fail for good. Not so without room: reads go on.
       if (isCodedError(error, "KV_FAILED")) this.#failed(error, retryDelayMsMin);
       // Not ended: readers would pass its sound blocks as lost.

@@ -106,6 +106,7 @@ export class Group {
   #sinceBytes = 0;
   #rowsBytes = 0;
   #expectedBytes = 0;
+  #lentBytes = 0;
   #unjudgedBytes = 0;
   #changedAtMs = 0;
   #moves = 0;
@@ -151,10 +152,18 @@ export class Group {
     return this.#measuredBytes + this.#sinceBytes + this.logBytes;
   }
 
-  /** Whether so much more fits into the quota and the volume for a while. */
-  hasRoomFor(sizeBytes: number): boolean {
+  /**
+   * Room for work that gives way: it never counts as used, so nothing is refused or dropped for it.
+   * Whoever has it asks `hasRoomToLend` as it goes on, and gives it back by a negative amount.
+   */
+  lend(deltaBytes: number): void {
+    this.#lentBytes += deltaBytes;
+  }
+
+  /** Whether the volume has room, and the group would not be full with what is lent. */
+  get hasRoomToLend(): boolean {
     if (this.#state === "full" || this.#parts.refusal() !== undefined) return false;
-    return this.physicalBytes + sizeBytes <= this.quotaBytes;
+    return nextQuotaState("open", this.#usedBytes() + this.#lentBytes, this.quotaBytes) !== "full";
   }
 
   /** Bytes of blocks sealed since the last measurement. */

@@ -4,9 +4,10 @@
 
 import type { Clock } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
-import { totalOf } from "./core/generations.ts";
+import { type Amount, totalOf } from "./core/generations.ts";
 import type { OpenDatabase } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
+import type { Group } from "./group.ts";
 import { LostBatch } from "./layout/lost-batch.ts";
 import type { LogShard } from "./log-shard.ts";
 import type {
@@ -18,6 +19,7 @@ import type {
   WorkOptions,
 } from "./operator-api.ts";
 import type { OpenLogShard, OpenMapShard } from "./shard-opener.ts";
+import { blockLogsBytesMax } from "./slab/slab-pair.ts";
 import { walkSlab } from "./walk.ts";
 
 /** Findings of one report; the rest are counted by the reader's own counters and the log. */
@@ -71,7 +73,7 @@ export async function verifySlabs(
     };
     const slab = await log.generations.slabOf(generation);
     if (slab === undefined) return find(0, "the slab cannot be opened");
-    const [ttvsBefore, ttvsOfSlab] = [ttvs, ttvsOf(place)];
+    const [ttvsBefore, ttvsOfSlab] = [ttvs, amountOf(place).ttvs];
     for await (const { stream, batch, from } of walkSlab(slab)) {
       reached((ttvs - ttvsBefore) / Math.max(1, ttvsOfSlab));
       blocks++;
@@ -90,12 +92,15 @@ export async function verifySlabs(
 }
 
 /** Those in sealed blocks. */
-function ttvsOf({ log, generation }: Place): number {
+function amountOf({ log, generation }: Place): Amount {
   const found = log.generations.readable.find(({ number }) => number === generation);
-  return found === undefined ? 0 : totalOf(found).ttvs;
+  return found === undefined ? { ttvs: 0, sizeBytes: 0 } : totalOf(found);
 }
 
-/** Packs those sealed slabs anew that gain by it. A slab that is dropped meanwhile is left alone. */
+/**
+ * Packs those sealed slabs anew that gain by it. A slab that is dropped meanwhile is left alone, and so
+ * is one whose group needs the room itself.
+ */
 export async function repackSlabs(
   databases: readonly OpenDatabase[],
   options: RepackOptions,
@@ -106,22 +111,24 @@ export async function repackSlabs(
   const sums = { blocksBefore: 0, blocksAfter: 0, bytesBefore: 0, bytesAfter: 0, ttvsExpired: 0 };
   let packed = 0;
   let withoutRoom = 0;
-  await eachSlab("repack", places, options, async ({ database, log, generation }, reached) => {
+  await eachSlab("repack", places, options, async (place, reached) => {
+    const { database, log, generation } = place;
     const nowUs = clock.wallUs();
     if (options.all !== true && !(await log.gainsByRepack(generation, nowUs))) return;
     const bytesBefore = await log.generations.sizeOf(generation);
-    if (!database.group.hasRoomFor(bytesBefore)) {
-      withoutRoom++;
-      return;
-    }
+    const peakBytes = bytesBefore + Math.min(amountOf(place).sizeBytes, blockLogsBytesMax);
     let readBytes = 0;
-    const pace = async (sizeBytes: number): Promise<void> => {
-      reached(readBytes / Math.max(1, bytesBefore));
-      readBytes += sizeBytes;
-      await wait(sizeBytes);
-    };
-    const counts = await log.repack(generation, { nowUs, pace });
-    if (counts === undefined) return;
+    const counts = await inLentRoom(database.group, peakBytes, (checkRoom) => {
+      const pace = async (sizeBytes: number): Promise<void> => {
+        reached(readBytes / Math.max(1, bytesBefore));
+        readBytes += sizeBytes;
+        await wait(sizeBytes);
+        checkRoom();
+      };
+      return log.repack(generation, { nowUs, pace });
+    });
+    if (counts === "no_room") withoutRoom++;
+    if (counts === "no_room" || counts === undefined) return;
     packed++;
     sums.blocksBefore += counts.blocksBefore;
     sums.blocksAfter += counts.blocksAfter;
@@ -130,6 +137,28 @@ export async function repackSlabs(
     sums.bytesAfter += await log.generations.sizeOf(generation);
   });
   return { slabs: places.length, packed, withoutRoom, ...sums };
+}
+
+/** `checkRoom` ends the work once the room is not there any more. */
+async function inLentRoom<T>(
+  group: Group,
+  sizeBytes: number,
+  work: (checkRoom: () => void) => Promise<T>,
+): Promise<T | "no_room"> {
+  const noRoom = storeErrors.quotaExceeded({ group: group.name, quotaBytes: group.quotaBytes });
+  const checkRoom = (): void => {
+    if (!group.hasRoomToLend) throw noRoom;
+  };
+  group.lend(sizeBytes);
+  try {
+    checkRoom();
+    return await work(checkRoom);
+  } catch (error) {
+    if (error === noRoom) return "no_room";
+    throw error;
+  } finally {
+    group.lend(-sizeBytes);
+  }
 }
 
 const bytesPerSecondDefault = 32 * 1024 * 1024;

@@ -251,11 +251,11 @@ export class Operator implements StoreOperator {
 
   async repack(options: RepackOptions = {}): Promise<RepackReport> {
     if (!((options.bytesPerSecondMax ?? 1) > 0)) throw invalid("bytesPerSecondMax", "positive");
-    return repackSlabs(this.#chosen(options), options, this.#clock);
+    return this.#rewrite(options, (chosen) => repackSlabs(chosen, options, this.#clock));
   }
 
   async compact(options: WorkOptions = {}): Promise<CompactReport> {
-    return compactStores(this.#chosen(options), options, this.#log);
+    return this.#rewrite(options, (chosen) => compactStores(chosen, options, this.#log));
   }
 
   async logicalHash(number: ShardNumber, isMoot?: () => boolean): Promise<string> {
@@ -275,6 +275,14 @@ export class Operator implements StoreOperator {
     if (shard === undefined || chosen.some(({ record }) => record.shards.includes(shard)))
       return chosen;
     throw storeErrors.shardMissing({ shard });
+  }
+
+  /** However it ends, their groups are measured anew. */
+  #rewrite<T>(options: WorkOptions, work: (chosen: readonly OpenDatabase[]) => Promise<T>) {
+    const chosen = this.#chosen(options);
+    return work(chosen).finally(() => {
+      for (const { group } of chosen) this.#groups.keeper?.measureSoon(group);
+    });
   }
 
   #hold(name: string, database: OpenDatabase): HoldInfo {

@@ -13,7 +13,7 @@ import type { Generation } from "../core/generations.ts";
 import { isDamage } from "../damage-codes.ts";
 import { DurableKv } from "../durable-kv.ts";
 import { storeErrors } from "../errors.ts";
-import type { MendParts } from "../mending.ts";
+import { flushAtCloseBytes, type MendParts } from "../mending.ts";
 import { type CheckpointRecord, rowPrefix, type ShardStore } from "../shard-store.ts";
 import { encodeProofs, generationKey, generationRows, proofKey } from "../slab/generation-rows.ts";
 import type { Generations } from "../slab/generations.ts";
@@ -308,7 +308,8 @@ class LogStaging {
     store: SlabStoreName,
     work: (kv: DurableKv) => Promise<T>,
   ): Promise<T> {
-    const options = { proof: slab.proofs?.[store] };
+    // Else it lies uncompressed until it is read, and takes more of the quota than at its source.
+    const options = { proof: slab.proofs?.[store], flushAtCloseBytes };
     const kv = await DurableKv.open(this.#pathOf(slab, store), options, this.#parts.kv);
     try {
       return await work(kv);

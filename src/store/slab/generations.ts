@@ -366,13 +366,9 @@ export class Generations {
     return loading === undefined ? slab : loading.then(() => slab);
   }
 
-  /** Bytes that its slab takes on the volume now. */
-  async sizeOf(number: number): Promise<number> {
-    const { folders } = this.#shelf;
-    const pack = this.#table.find(number)?.pack ?? 0;
-    const packing = this.packs.nameOf(number);
-    const sizeBytes = await folders.size({ number, pack });
-    return sizeBytes + (packing === undefined ? 0 : await folders.size(packing));
+  /** Bytes that its slab takes on the volume now; not what it is being packed into. */
+  sizeOf(number: number): Promise<number> {
+    return this.#shelf.folders.size({ number, pack: this.#table.find(number)?.pack ?? 0 });
   }
 
   /** Its stores take another size on the volume. */

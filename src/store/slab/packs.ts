@@ -32,7 +32,6 @@ export type PacksParts = {
 };
 
 type Entry = {
-  readonly name: SlabName;
   readonly stores: Promise<SlabStores>;
   waiting: PackedSlab | undefined;
   isCaptured: boolean;
@@ -56,10 +55,6 @@ export class Packs {
     this.#parts = parts;
   }
 
-  nameOf(number: number): SlabName | undefined {
-    return this.#entries.get(number)?.name;
-  }
-
   /** Written, and no checkpoint has switched to it yet. */
   isWaiting(number: number): boolean {
     return this.#entries.get(number)?.waiting !== undefined;
@@ -74,7 +69,7 @@ export class Packs {
     if (this.#parts.shelf.isClosed) return undefined;
     const name = { number, pack: this.#parts.table.get(number).pack + 1 };
     const stores = this.#parts.create(name);
-    this.#entries.set(number, { name, stores, waiting: undefined, isCaptured: false });
+    this.#entries.set(number, { stores, waiting: undefined, isCaptured: false });
     try {
       return { ...name, stores: await stores };
     } catch (error) {

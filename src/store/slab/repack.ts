@@ -78,7 +78,7 @@ export async function repackSlab(
     await target.writeWindow({ untilUs: window.untilUs, rows: rows.map(plainRow) });
     parts.phase("repack.window");
   }
-  await target.compactIndex();
+  await target.makeTables();
   const proofs = await target.sync();
   parts.phase("repack.synced");
   return { counts, proofs };

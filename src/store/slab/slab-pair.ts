@@ -19,6 +19,8 @@ export const storeNames = ["blocks", "index"] as const;
  * have checksums of their own, rows have none.
  */
 const blocksOptions = { writeBufferBytes: 16 * 1024 * 1024, cacheBytes: 512 * 1024 };
+/** Not compressed: the write log of `blocks`, and the one before it while that becomes a table. */
+export const blockLogsBytesMax = 2 * blocksOptions.writeBufferBytes;
 const indexOptions = {
   writeBufferBytes: 2 * 1024 * 1024,
   cacheBytes: 1024 * 1024,

@@ -254,9 +254,12 @@ export class SlabStores {
     return this.#use(({ index }) => writeBlockRows(index, rows));
   }
 
-  /** Rewrites the small one of the two as tables in order. */
-  compactIndex(): Promise<void> {
-    return this.#use(({ index }) => index.compact());
+  /** Leaves nothing in the write logs; only the small one of the two is rewritten for it. */
+  makeTables(): Promise<void> {
+    return this.#use(async ({ blocks, index }) => {
+      await blocks.flush();
+      await index.compact();
+    });
   }
 
   /** Rewrites both stores as tables in order. */

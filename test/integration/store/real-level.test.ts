@@ -105,3 +105,16 @@ test("on LevelDB sizes are what du says, verify, compact and repack go through, 
     expect(Math.abs((shards[0]?.physicalBytes ?? 0) - used)).toBeLessThan(used * 0.05);
     await again.close();
   }));
+
+test("a slab that is packed anew lies compressed, as it did before", () =>
+  withTemporaryFolder(async (folder) => {
+    const { store, close } = await open(folder);
+    const request = appendRequest("t", "x".repeat(1_000));
+    await Promise.all(Array.from({ length: 2_000 }, () => append(store, request)));
+    await store.rotate();
+    await store.operator.compact();
+    const { packed, bytesBefore, bytesAfter } = await store.operator.repack({ all: true });
+    await close();
+    expect(packed).toBe(1);
+    expect(bytesAfter).toBeLessThan(bytesBefore * 1.1);
+  }));

@@ -571,3 +571,14 @@ test("a replica that was cleared, and could not write its copy, is not taken for
   await goOn(rig);
   await rig.expectEqual();
 });
+
+test("a slab that was copied is not left in its write log, where it is not compressed", async () => {
+  const rig = await begin("copies as tables");
+  rig.node(3).end("kill");
+  await goOn(rig);
+  const open = vi.spyOn(rig.node(3).kv, "open");
+  await rig.run(rig.open(rig.node(3)));
+  await rig.settle();
+  const [, options] = open.mock.calls.find(([path]) => /p1\d{3}\/blocks/.test(path))!;
+  expect(options?.flushAtCloseBytes).toBeGreaterThan(0);
+});

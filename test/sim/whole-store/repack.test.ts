@@ -1,5 +1,5 @@
 import { describe, expect, test } from "vitest";
-import type { LocalStore } from "../../../src/store/index.ts";
+import { groupSettingsDefault, type LocalStore } from "../../../src/store/index.ts";
 import { amount } from "../../support/amount.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { type MachineOptions, StoreMachine } from "../../support/store-machine.ts";
@@ -325,6 +325,43 @@ describe("packing a generation anew", () => {
     const report = await repack(m, store);
     expect(report).toMatchObject({ packed: 0, withoutRoom: 1 });
     expect(folders(m)).toEqual(["g00000001", "g00000002"]);
+  });
+
+  test("gives way to messages that need its room, and nothing is sacrificed for it", async () => {
+    const quotaBytes = 8_000_000;
+    const groups = [{ ...groupSettingsDefault, quotaBytes, onFull: "drop_oldest" as const }];
+    const m = oneShard(15, { groups, generationBytesMax: quotaBytes });
+    const { store } = await m.boot();
+    const frame = Buffer.alloc(quotaBytes / 100);
+    const fill = async (percent: number): Promise<void> => {
+      for (let n = 0; n < percent; n++) {
+        await m.clock.complete(append(store, appendRequest("big", "", { frame })));
+      }
+    };
+    await fill(25);
+    await m.clock.complete(store.rotate());
+    await m.clock.complete(store.operator.compact());
+    await m.clock.advance(2_000);
+    const packing = store.operator.repack({ all: true, bytesPerSecondMax: frame.length / 2 });
+    await m.clock.advance(44_000);
+    expect(folders(m)).toContain("g00000001p1");
+    await fill(52);
+    expect(await m.clock.complete(packing)).toMatchObject({ packed: 0, withoutRoom: 1 });
+    await m.clock.advance(2_000);
+    expect(store.counters).toMatchObject({ quotaFullTimes: 0, generationsSacrificed: 0 });
+    expect(folders(m)).toEqual(["g00000001", "g00000002"]);
+  });
+
+  test("its group is measured behind it", async () => {
+    const m = oneShard(16);
+    const { store } = await m.boot();
+    await sparse(m, store, 60);
+    await m.clock.advance(31_000);
+    const sizeBytes = () => store.operator.groups()[0]!.physicalBytes;
+    const before = sizeBytes();
+    await repack(m, store);
+    await m.clock.advance(100);
+    expect(sizeBytes()).toBeLessThan(before);
   });
 });
 
