@@ -17,7 +17,7 @@ export type RepackGenerationParts = RepackParts & {
 const blocksFactor = 2;
 /** … and so many more, … */
 const blocksExtraMin = 16;
-/** … or when so much of it has expired. */
+/** … or when so much of it has expired and would go. */
 const expiredShareMin = 0.25;
 
 /** False for one that is not sealed, or cannot be read. */
@@ -33,7 +33,7 @@ export async function gainsByRepack(
   if (slab === undefined) return false;
   const endWalk = slab.beginWalk();
   try {
-    const gain = await repackGain(slab, generation.streams.values(), nowUs);
+    const gain = await repackGain(slab, nowUs);
     const extraMin = Math.max(blocksExtraMin, (blocksFactor - 1) * gain.blocksIdeal);
     return gain.blocks - gain.blocksIdeal >= extraMin || gain.expiredShare >= expiredShareMin;
   } finally {

@@ -17,7 +17,7 @@ import {
 } from "../layout/index-row.ts";
 import { LostBatch } from "../layout/lost-batch.ts";
 import { OpenBlock, openBlockSettingsDefault } from "../layout/open-block.ts";
-import { ttvAt } from "../layout/ttv-view.ts";
+import { type TtvBatch, ttvAt } from "../layout/ttv-view.ts";
 import { plainRow, type Window } from "../layout/window.ts";
 import type { Ttv } from "../types.ts";
 import type { LogSlab } from "./log-slab.ts";
@@ -45,8 +45,10 @@ const windowTtvsMin = 65_536;
 const streamTtvsMin = 128;
 /** … or so many blocks: their rows are in memory. */
 const windowRowsMax = 200_000;
-/** So many expired TTVs in a row give way to one row; fewer would cut blocks for nothing. */
+/** So many expired TTVs in a row give way to one row; fewer would cut blocks for nothing, … */
 const expiredRunMin = 16;
+/** … unless they take a quarter of one. */
+const expiredRunBytesMin = openBlockSettingsDefault.bytesMax / 4;
 /** Blocks of one batch. */
 const batchBlocksMax = 32;
 
@@ -134,9 +136,11 @@ class StreamPacker {
   }
 
   add(ttv: Ttv, varying: readonly string[]): void {
-    if (ttv.expiryUs > 0 && ttv.expiryUs <= this.#nowUs) {
+    if (hasExpired(ttv.expiryUs, this.#nowUs)) {
       this.#run.push([ttv, varying]);
-      if (this.#run.length >= expiredRunMin || this.#runningGap() !== undefined) this.#dropRun();
+      const runBytes = this.#run.reduce((sum, [{ frame }]) => sum + frame.length, 0);
+      const goes = isWorthCut(this.#run.length, runBytes) || this.#runningGap() !== undefined;
+      if (goes) this.#dropRun();
       return;
     }
     this.#keepRun();
@@ -260,12 +264,20 @@ function sumOf(rows: readonly BlockRow[]): number {
   return rows.reduce((sum, { count }) => sum + count, 0);
 }
 
+function hasExpired(expiryUs: number, nowUs: number): boolean {
+  return expiryUs > 0 && expiryUs <= nowUs;
+}
+
+function isWorthCut(ttvs: number, sizeBytes: number): boolean {
+  return ttvs >= expiredRunMin || sizeBytes >= expiredRunBytesMin;
+}
+
 /** What packing anew would make of a slab. */
 export type RepackGain = {
   readonly blocks: number;
-  /** Blocks that it would have if all were full. */
+  /** Blocks that it would have if all were as full as windows and gaps let them be. */
   readonly blocksIdeal: number;
-  /** Part of the TTVs in some of its blocks that have expired. */
+  /** Part of the bytes in some of its blocks that have expired and would go. */
   readonly expiredShare: number;
 };
 
@@ -273,21 +285,14 @@ export type RepackGain = {
 const sampleBlocksMax = 32;
 
 /** Goes through the index and some blocks. REQUIRES: as `repackSlab`. */
-export async function repackGain(
-  source: LogSlab,
-  streams: Iterable<{ readonly ttvs: number; readonly sizeBytes: number }>,
-  nowUs: number,
-): Promise<RepackGain> {
-  const { ttvsMax, bytesMax } = openBlockSettingsDefault;
-  let blocksIdeal = 0;
-  for (const { ttvs, sizeBytes } of streams) {
-    blocksIdeal += Math.ceil(Math.max(ttvs / ttvsMax, sizeBytes / bytesMax));
-  }
+export async function repackGain(source: LogSlab, nowUs: number): Promise<RepackGain> {
   let blocks = 0;
+  let blocksIdeal = 0;
   // Each block has the same chance to be among the samples, however many there are.
   const samples: BlockRow[] = [];
   let stride = 1;
-  for await (const { rows } of source.windows()) {
+  for await (const { rows } of mergedWindows(source.windows())) {
+    for (const [, ofStream] of byStream(rows)) blocksIdeal += idealBlocksOf(ofStream);
     for (const row of rows) {
       if (gapOf(row) !== undefined) continue;
       if (blocks++ % stride !== 0) continue;
@@ -297,15 +302,42 @@ export async function repackGain(
       samples.splice(0, samples.length, ...samples.filter((_, at) => at % 2 === 0));
     }
   }
-  let ttvs = 0;
-  let expired = 0;
+  let sizeBytes = 0;
+  let goingBytes = 0;
   for (const row of samples.slice(0, sampleBlocksMax)) {
     const batch = await source.readUncached(row.stream, row);
-    ttvs += batch.count;
-    for (let at = 0; at < batch.count; at++) {
-      const expiryUs = batch.expiryUs(at);
-      if (expiryUs > 0 && expiryUs <= nowUs) expired++;
-    }
+    if (batch instanceof LostBatch) continue;
+    sizeBytes += row.sizeBytes;
+    goingBytes += row.sizeBytes * goingShareOf(batch, nowUs);
   }
-  return { blocks, blocksIdeal, expiredShare: ttvs === 0 ? 0 : expired / ttvs };
+  return { blocks, blocksIdeal, expiredShare: sizeBytes === 0 ? 0 : goingBytes / sizeBytes };
+}
+
+/** Of one stream in one window. */
+function idealBlocksOf(rows: readonly BlockRow[]): number {
+  const { ttvsMax, bytesMax } = openBlockSettingsDefault;
+  let blocks = 0;
+  for (const row of rows) {
+    if (gapOf(row) !== undefined) blocks = Math.ceil(blocks);
+    else blocks += Math.min(1, Math.max(row.count / ttvsMax, row.sizeBytes / bytesMax));
+  }
+  return Math.ceil(blocks);
+}
+
+/** A block that has expired as a whole is taken for a part of a longer run. */
+function goingShareOf(batch: TtvBatch, nowUs: number): number {
+  let going = 0;
+  let run = 0;
+  let runBytes = 0;
+  for (let at = 0; at <= batch.count; at++) {
+    if (at < batch.count && hasExpired(batch.expiryUs(at), nowUs)) {
+      run++;
+      runBytes += batch.frame(at).length;
+      continue;
+    }
+    if (run === batch.count || isWorthCut(run, runBytes)) going += run;
+    run = 0;
+    runBytes = 0;
+  }
+  return going / batch.count;
 }

@@ -276,6 +276,25 @@ describe("packing a generation anew", () => {
     expect((await readAll(m, store)).values).toHaveLength(60);
   });
 
+  test.each([
+    ["every other one", 1, 20, 0],
+    ["every other large one", 1, 40_000, 1],
+    ["every other run", 16, 20, 1],
+  ])("where %s has expired, no slab is packed in vain", async (_, run, frameBytes, packed) => {
+    const m = oneShard(17);
+    const { store } = await m.boot();
+    const [soonUs, frame] = [m.clock.wallUs() + 5_000_000, Buffer.alloc(frameBytes)];
+    const appends = Array.from({ length: run * 60 }, (_, n) => {
+      const expiryUs = Math.floor(n / run) % 2 === 0 ? 0 : soonUs;
+      return append(store, appendRequest("t", "", { frame, expiryUs }));
+    });
+    await m.clock.complete(Promise.all(appends));
+    await m.clock.complete(store.rotate());
+    await m.clock.advance(10_000);
+    expect(await repack(m, store)).toMatchObject({ packed, ttvsExpired: packed * run * 30 });
+    expect(await repack(m, store)).toMatchObject({ slabs: 1, packed: 0 });
+  });
+
   test("a slab with a block that cannot be read stays as it is", async () => {
     const m = oneShard(10);
     const { store } = await m.boot();
