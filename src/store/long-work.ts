@@ -2,11 +2,12 @@
 // its group: measuring, verifying, compacting, packing anew. It reports after each and can be
 // cancelled between two; what goes block by block does both at each block.
 
-import type { Clock } from "../base/index.ts";
+import { type Clock, isCodedError } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import { type Amount, totalOf } from "./core/generations.ts";
 import type { OpenDatabase } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
+import { isGone } from "./explain.ts";
 import type { Group } from "./group.ts";
 import { LostBatch } from "./layout/lost-batch.ts";
 import type { LogShard } from "./log-shard.ts";
@@ -283,9 +284,12 @@ function slabStep(place: Place, visit: (place: Place, reached: Reached) => Promi
     what: `${database.record.name} shard ${log.number} generation ${generation}`,
     sizeBytes: log.generations.physicalOf(generation),
     run: async (reached) => {
-      // Dropped since the list was made: there is nothing left to look at.
-      const isThere = log.generations.readable.some(({ number }) => number === generation);
-      if (isThere) await visit(place, reached);
+      // Dropped since the list was made, or under the work: there is nothing left to look at.
+      try {
+        if (!isGone(log, generation)) await visit(place, reached);
+      } catch (error) {
+        if (!isGone(log, generation) || isCodedError(error, "STORE_WORK_CANCELLED")) throw error;
+      }
     },
   };
 }

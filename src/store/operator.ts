@@ -262,7 +262,13 @@ export class Operator implements StoreOperator {
     for (const { shards } of this.#databases.list) {
       const found = shards.find(({ shard }) => shard.number === number);
       if (found === undefined) continue;
-      return "map" in found ? hashMapShard(found.map, isMoot) : hashLogShard(found.log, isMoot);
+      const hashing =
+        "map" in found ? hashMapShard(found.map, isMoot) : hashLogShard(found.log, isMoot);
+      return hashing.catch((error: unknown) => {
+        // A drop closes what is being read.
+        if (isMoot?.() === true) return "";
+        throw error;
+      });
     }
     throw storeErrors.shardMissing({ shard: number });
   }

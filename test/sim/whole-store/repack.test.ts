@@ -384,6 +384,29 @@ describe("packing a generation anew", () => {
   });
 });
 
+type Work = (store: LocalStore) => Promise<unknown>;
+const works: Record<string, Work> = {
+  verify: ({ operator }) => operator.verify(),
+  repack: ({ operator }) => operator.repack(),
+  compact: ({ operator }) => operator.compact(),
+  stats: ({ operator }) => operator.stats(),
+  explain: ({ operator }) => operator.explain("#"),
+  spotCheck: ({ operator }) => operator.spotCheck(),
+  logicalHash: ({ operator }) =>
+    operator.logicalHash(3, () => operator.generations(3).length === 1),
+};
+
+test.each(Object.entries(works))("%s passes over a generation that is dropped", async (_, work) => {
+  const m = oneShard(18);
+  const { store } = await m.boot();
+  await sparse(m, store, 30);
+  m.kv.inject({ on: "read", path: "g00000001/", delayMs: 1_000 });
+  const working = work(store);
+  await m.clock.advance(500);
+  await m.clock.complete(Promise.all([working, store.dropUntil(Number.MAX_SAFE_INTEGER)]));
+  expect(m.events.filter(({ event }) => /lost|failed/.test(event))).toEqual([]);
+});
+
 describe("windows", () => {
   const many = amount(1_000, 5_000);
   test(`a reader of everything over ${many} streams does not seek ${many} times`, async () => {
