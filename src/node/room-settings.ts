@@ -87,7 +87,9 @@ export function logSettings({ log, mqtt, groups }: Settings, space: DiskSpace): 
 export function storeSettings(settings: Settings, paths: DataPaths): StoreSettings {
   const { databases, groups, log, store } = settings;
   const { messages, state, ...others } = databases;
-  if (messages === undefined || state === undefined) throw new Error("built-in databases are kept");
+  if (messages?.shards === undefined || state?.shards === undefined) {
+    throw new Error("built-in databases are kept");
+  }
   const { layoutOptions, retention } = messages;
   const { lts } = storeSettingsDefault;
   return {
@@ -142,8 +144,8 @@ function databaseSpec(name: string, database: Settings["databases"][string]): Da
   const rootThresholds = rootThresholdsOf(layoutOptions.rootThresholds);
   return {
     name,
-    layout,
-    shards,
+    ...(layout !== undefined && { layout }),
+    ...(shards !== undefined && { shards }),
     topics,
     retention: { ageMs: retention.ageMs, bytes: retention.sizeBytes },
     layoutOptions: {

@@ -123,6 +123,11 @@ export function alterRecord(record: DatabaseRecord, change: DatabaseChange): Dat
   return { ...changed, unaltered: record.unaltered ?? alterableOf(record) };
 }
 
+/** Of one that is made by a call: what it was given counts as altered, so no default takes it back. */
+export function asCalled(record: DatabaseRecord): DatabaseRecord {
+  return { ...record, unaltered: alterableOf(plain) };
+}
+
 function alterableOf({ retention, layoutOptions, topics }: Alterable): Alterable {
   return { retention, layoutOptions, topics };
 }
@@ -137,6 +142,24 @@ export function fitDatabase(existing: DatabaseRecord, spec: DatabaseSpec): Datab
     throw storeErrors.shardsFixed({ database: name, shards: shards.length, wanted: spec.shards });
   }
   return applyChange(existing, spec);
+}
+
+/**
+ * With what the settings fix of a database of its name: the next start would refuse another.
+ * @throws STORE_DATABASE_INVALID.
+ */
+export function shapeAsConfigured(spec: DatabaseSpec, all: readonly DatabaseSpec[]): DatabaseSpec {
+  let shaped = spec;
+  for (const key of ["layout", "shards"] as const) {
+    const fixed = all.find(({ name }) => name === spec.name)?.[key];
+    if (fixed === undefined) continue;
+    if ((spec[key] ?? fixed) !== fixed) {
+      const reason = `the configuration gives it ${key} ${fixed}; leave that out, or change it there`;
+      throw storeErrors.databaseInvalid({ database: spec.name, reason });
+    }
+    shaped = { ...shaped, [key]: fixed };
+  }
+  return shaped;
 }
 
 /** @throws STORE_DATABASE_EXISTS, STORE_DATABASE_INVALID, STORE_LIMIT_REACHED. */

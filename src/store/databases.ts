@@ -19,6 +19,7 @@ import type { MapShard as MapShardFace, ShardNumber, Ttv, TtvRef } from "./api.t
 import { invalid, isWhole } from "./arguments.ts";
 import {
   alterRecord,
+  asCalled,
   builtInDatabases,
   checkMeant,
   createDatabase,
@@ -380,7 +381,8 @@ export class Databases {
     const removal = this.removalOf(spec.name);
     if (removal !== undefined) return removal.then(() => this.create(spec));
     return this.#change(async () => {
-      const record = await createDatabase(this.#meta(), spec);
+      const record = asCalled(await createDatabase(this.#meta(), spec));
+      await putDatabase(this.#meta(), record);
       if (record.layout === "log") this.announce(record);
       let covered: Promise<void> | undefined;
       const database = await this.open(record, (entered) => {

@@ -9,7 +9,7 @@ import type { WriteAheadLog } from "../log/index.ts";
 import { alarmsOf } from "./alarms.ts";
 import type { MapShard, Positions, ShardNumber } from "./api.ts";
 import { invalid, isText, isWhole } from "./arguments.ts";
-import { builtInDatabases, checkSpecKeys } from "./catalog.ts";
+import { builtInDatabases, checkSpecKeys, shapeAsConfigured } from "./catalog.ts";
 import { type Amount, type Generation, totalOf } from "./core/generations.ts";
 import { type DropParts, dropDatabase } from "./database-drop.ts";
 import { type Databases, holdsByShard, type OpenDatabase } from "./databases.ts";
@@ -55,6 +55,8 @@ import { waitingStreams } from "./waiting.ts";
 
 export type OperatorParts = DropParts & {
   readonly changes: Pick<Databases, "create" | "alter" | "drop">;
+  /** Those that a start makes, or fits. */
+  readonly configured: readonly DatabaseSpec[];
   readonly groups: Groups;
   readonly hangs: HangWatch;
   readonly checkPositions: (...all: readonly Positions[]) => void;
@@ -70,6 +72,7 @@ type HoldOptions = {
 export class Operator implements StoreOperator {
   readonly #databases: Databases;
   readonly #changes: OperatorParts["changes"];
+  readonly #configured: readonly DatabaseSpec[];
   readonly #dropParts: DropParts;
   readonly #groups: Groups;
   readonly #hangs: HangWatch;
@@ -80,6 +83,7 @@ export class Operator implements StoreOperator {
   constructor(parts: OperatorParts) {
     this.#databases = parts.databases;
     this.#changes = parts.changes;
+    this.#configured = parts.configured;
     this.#dropParts = parts;
     this.#groups = parts.groups;
     this.#hangs = parts.hangs;
@@ -97,7 +101,8 @@ export class Operator implements StoreOperator {
   async createDatabase(spec: DatabaseSpec): Promise<DatabaseInfo> {
     checkSpecKeys(spec.name, spec);
     this.#groups.check(spec.name, spec.group);
-    return this.#describeDatabase(await this.#changes.create(spec));
+    const shaped = shapeAsConfigured(spec, this.#configured);
+    return this.#describeDatabase(await this.#changes.create(shaped));
   }
 
   async alterDatabase(name: string, change: DatabaseChange): Promise<DatabaseInfo> {

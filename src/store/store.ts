@@ -211,12 +211,12 @@ export class LocalStore implements Store {
       others: (publisher) => this.#databases.others(publisher),
       barrier: shared && (() => shared.barrier()),
     });
-    const [databases, groups] = [this.#databases, this.#groups];
     this.operator = new Operator({
-      databases,
-      changes: shared ?? databases,
+      databases: this.#databases,
+      changes: shared ?? this.#databases,
+      configured: settings.databases,
       hangs: opener.hangs,
-      groups,
+      groups: this.#groups,
       log,
       clock,
       logger: this.#components.logger,

@@ -115,10 +115,14 @@ export class RunningConfiguration {
 
 /** What the next start would refuse. @throws STORE_LAYOUT_FIXED, STORE_SHARDS_FIXED. */
 function checkFixed(existing: readonly DatabaseInfo[], { databases }: Settings): void {
-  for (const [database, wanted] of Object.entries(databases)) {
+  for (const [database, said] of Object.entries(databases)) {
     const found = existing.find(({ name }) => name === database);
     if (found === undefined) continue;
     const { layout, shards } = found;
+    const wanted = {
+      layout: said.layout ?? (said.topics.length > 0 ? "log" : layout),
+      shards: said.shards ?? shards.length,
+    };
     if (wanted.layout !== layout) {
       throw storeErrors.layoutFixed({ database, layout, wanted: wanted.layout });
     }

@@ -63,7 +63,9 @@ class Resolver {
       const name = settingName(key, entry);
       if (entry.node === "field") {
         const fallback = spot.overrides[key] ?? entry.fallback;
-        built[name] = this.#leaf(entry, path, { fallback, place: spot.place });
+        const value = this.#leaf(entry, path, { fallback, place: spot.place });
+        const isSaid = this.#leaves.has(path) || key in spot.overrides;
+        built[name] = isSaid || entry.isOptional !== true ? value : undefined;
       } else {
         built[name] = this.#inner(entry, path, spot);
       }

@@ -41,6 +41,8 @@ export type Field<T = unknown, Unit extends string = string> = {
   readonly reload: Reload;
   /** Text of the default, as a file would hold it; undefined when the key must be given. */
   readonly fallback: RawValue | undefined;
+  /** Its default is no wish: the setting is undefined then. */
+  readonly isOptional?: true;
   /** What is expected, for messages: `a duration such as 15s`. */
   readonly expected: string;
   /** Allowed range, for messages and the reference: `1s to 1d`. */
@@ -144,6 +146,11 @@ export function named<const E extends Entries>(
   entries: E,
 ): Named<E> {
   return { node: "named", ...options, entries };
+}
+
+/** For a key whose default the room fills in itself, where it has nothing better. */
+export function optional<T, U extends string>(of: Field<T, U>): Field<T | undefined, U> {
+  return { ...of, isOptional: true };
 }
 
 /** A key whose name carries the unit (`flushIntervalMs`) also takes the bare number. */

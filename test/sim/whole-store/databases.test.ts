@@ -257,6 +257,31 @@ describe("changes at run time and the next start", () => {
     expect(await ttvs(m, store, "metrics")).toBe(0);
   });
 
+  test("a database of the settings that is made by a call has their shape", async () => {
+    const m = machine({ databases: [metrics] });
+    const { operator } = (await m.boot()).store;
+    await m.clock.complete(operator.dropDatabase("metrics"));
+    const other = m.clock.complete(operator.createDatabase({ name: "metrics", shards: 2 }));
+    await expect(other).rejects.toThrow("the configuration gives it shards 3");
+    const made = await m.clock.complete(operator.createDatabase({ name: "metrics" }));
+    expect(made.shards).toHaveLength(3);
+    m.kill();
+    await m.boot();
+  });
+
+  test("what a call has given a database is not taken back by defaults of the settings", async () => {
+    const m = machine();
+    const { operator } = (await m.boot()).store;
+    await m.clock.complete(operator.createDatabase({ ...metrics, retention: { ageMs: 0 } }));
+    m.kill();
+    const retention = { ageMs: 7 * 86_400_000, bytes: 1e9 };
+    const databases = [{ name: "metrics", topics: [], retention }];
+    const { store } = await m.clock.complete(m.open({ databases }));
+    await m.clock.complete(store.start());
+    const kept = { topics: metrics.topics, retention: { ageMs: 0, bytes: 1e9 } };
+    expect(store.operator.databases().at(-1)).toMatchObject(kept);
+  });
+
   test("a name is free as soon as its drop is answered", async () => {
     const m = machine({ databases: [metrics] });
     const { store } = await m.boot();

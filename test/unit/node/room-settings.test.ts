@@ -139,6 +139,15 @@ test("thresholds by first level reach messages and databases of one's own", () =
   }
 });
 
+test("shards and layout that are left out ask nothing of a database that is there", () => {
+  const set = ["databases.a.retention.age=1d", "databases.b.shards=4", "databases.b.layout=log"];
+  const { databases } = storeSettings(readConfig({ set }).settings, paths);
+  expect(databases.map(({ shards, layout }) => [shards, layout])).toEqual([
+    [undefined, undefined],
+    [4, "log"],
+  ]);
+});
+
 const takenOf = (parsed: ReturnType<typeof parseValue>): unknown =>
   "value" in parsed ? parsed.value : undefined;
 const limits = [...fieldsOf(keyTable)].filter(({ field }) => field.range !== undefined);

@@ -1,10 +1,10 @@
 // Keys: databases and the groups that share resources. See `../keys.ts` for the rules.
 
-import { choice, count, duration, group, list, named, size, text } from "../schema.ts";
+import { choice, count, duration, group, list, named, optional, size, text } from "../schema.ts";
 import { day, gib, kib, mib, second } from "./units.ts";
 
 const shards = count({
-  doc: "Hash partitions; fixed when the data directory is made.",
+  doc: "Hash partitions; fixed when the database is made. Where it is left out, one that is there keeps its own; not so `messages` and `state`.",
   reload: "restart",
   fallback: "4",
   min: 1,
@@ -81,16 +81,18 @@ export const databases = named(
   {
     doc: "What is stored, by kind. Databases named here are made at start and brought in line with it, but a value set by `databases alter` stays until it is changed here; `messages` and `state` are always there.",
     label: "database",
-    builtIn: { messages: {}, state: { layout: "map" } },
+    builtIn: { messages: { layout: "log", shards: "4" }, state: { layout: "map", shards: "4" } },
     builtInWhenNamed: "kept",
   },
   {
-    layout: choice(["log", "map"], {
-      doc: "How messages lie on disk: every one (log), or the latest of each topic (map). Fixed.",
-      reload: "restart",
-      fallback: "log",
-    }),
-    shards,
+    layout: optional(
+      choice(["log", "map"], {
+        doc: "How messages lie on disk: every one (log), or the latest of each topic (map). Fixed; where it is left out, one that is there keeps its own.",
+        reload: "restart",
+        fallback: "log",
+      }),
+    ),
+    shards: optional(shards),
     replicationFactor: count({
       doc: "Replicas that it needs. A node by itself does not start with more than 1. A cluster has one number for all databases (`flagstone cluster replicas`): `/readyz` warns while that is lower.",
       reload: "restart",
