@@ -18,7 +18,7 @@ export const diskErrors = defineErrors({
   noDescriptor: {
     code: "DISK_NO_DESCRIPTOR",
     kind: "retry",
-    message: "cannot open {path}: too many open files",
+    message: "cannot open {path}: too many open files; raise the limit (ulimit -n)",
     help: "Raise the limit of open files (`ulimit -n`, LimitNOFILE), or allow fewer connections.",
   },
   failed: {

@@ -3,7 +3,7 @@
 // positions name shards by them.
 //
 // A database that is dropped keeps its record, marked, until its folders are gone: a start in
-// between goes on removing.
+// between goes on removing. One that a node by itself makes is marked too, until its shards are open.
 
 import { isCodedError } from "../base/index.ts";
 import { isSharedFilter, parseTopicFilter } from "../topic/index.ts";
@@ -168,8 +168,25 @@ export async function createDatabase(
   spec: DatabaseSpec,
   origin?: Origin,
 ): Promise<DatabaseRecord> {
-  const wanted = parseSpec(spec);
-  const key = cataloguePrefix + spec.name;
+  return insertDatabase(meta, parseSpec(spec), origin);
+}
+
+/** Takes its name and its numbers; it counts as dropped until it is put anew. @throws the same. */
+export async function reserveDatabase(
+  meta: CatalogueRows,
+  spec: DatabaseSpec,
+): Promise<DatabaseRecord> {
+  const { record, shardCount } = parseSpec(spec);
+  return insertDatabase(meta, { record: { ...record, isDropped: true }, shardCount });
+}
+
+async function insertDatabase(
+  meta: CatalogueRows,
+  wanted: ReturnType<typeof parseSpec>,
+  origin?: Origin,
+): Promise<DatabaseRecord> {
+  const { name } = wanted.record;
+  const key = cataloguePrefix + name;
   const databases = await readCatalogue(meta);
   if (databases.length >= databasesMax) {
     throw storeErrors.limitReached({ limit: "the number of databases", max: databasesMax });
@@ -188,7 +205,7 @@ export async function createDatabase(
     return value;
   } catch (error) {
     if (!isCodedError(error, "STORE_PRECONDITION_FAILED")) throw error;
-    throw storeErrors.databaseExists({ database: spec.name }, error);
+    throw storeErrors.databaseExists({ database: name }, error);
   }
 }
 

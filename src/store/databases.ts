@@ -22,13 +22,13 @@ import {
   asCalled,
   builtInDatabases,
   checkMeant,
-  createDatabase,
   type DatabaseRecord,
   forgetDatabase,
   metaDatabase,
   putDatabase,
   readCatalogue,
   readNextShard,
+  reserveDatabase,
 } from "./catalog.ts";
 import type { CatalogueRows } from "./catalog-rows.ts";
 import type { Checkpointer } from "./checkpointer.ts";
@@ -187,10 +187,14 @@ export class Databases {
     }
   }
 
-  /** `entered` runs in the turn from which on it is among the open ones. */
+  /**
+   * `entered` runs in the turn from which on it is among the open ones; `commit` before that, when its
+   * shards are open.
+   */
   async open(
     record: DatabaseRecord,
     entered?: (database: OpenDatabase) => void,
+    commit?: () => Promise<void>,
   ): Promise<OpenDatabase> {
     const group = this.#parts.groups.join(record);
     const member = new Membership(group);
@@ -204,10 +208,12 @@ export class Databases {
     );
     const shards = opened.flatMap((each) => (each.status === "fulfilled" ? [each.value] : []));
     for (const shard of shards) closer.own(shard.closer);
-    const failed = opened.find((each) => each.status === "rejected");
-    if (failed !== undefined) {
+    try {
+      for (const each of opened) if (each.status === "rejected") throw each.reason;
+      if (commit !== undefined) await commit();
+    } catch (error) {
       await closer.close();
-      throw failed.reason;
+      throw error;
     }
     const { fronts, place } = this.#parts;
     const logs = shards.flatMap(({ log }) => (log === undefined ? [] : [log]));
@@ -381,13 +387,15 @@ export class Databases {
     const removal = this.removalOf(spec.name);
     if (removal !== undefined) return removal.then(() => this.create(spec));
     return this.#change(async () => {
-      const record = asCalled(await createDatabase(this.#meta(), spec));
-      await putDatabase(this.#meta(), record);
+      const record = asCalled({ ...(await reserveDatabase(this.#meta(), spec)), isDropped: false });
       if (record.layout === "log") this.announce(record);
       let covered: Promise<void> | undefined;
-      const database = await this.open(record, (entered) => {
+      const cover = (entered: OpenDatabase): void => {
         covered = this.#parts.onOpened(entered);
-      }).catch(async (error: unknown) => {
+      };
+      // Last: a start would fail at shards that do not open, and so nobody could drop them.
+      const commit = () => putDatabase(this.#meta(), record);
+      const database = await this.open(record, cover, commit).catch(async (error: unknown) => {
         await this.#takeBack(record);
         throw error;
       });
@@ -498,7 +506,7 @@ export class Databases {
     return done;
   }
 
-  /** Of one that did not open: it would hold its name, and the next start would fail at it too. */
+  /** Of one that did not open: it would hold its name. A commit that failed may count all the same. */
   async #takeBack(record: DatabaseRecord): Promise<void> {
     for (const number of record.shards) this.#parts.interest.removeShard(number);
     const dropped = { ...record, isDropped: true };

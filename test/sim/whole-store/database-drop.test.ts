@@ -186,6 +186,18 @@ test("a database whose shards do not open is not made, and leaves its name free"
   expect(await stored(m, store)).toEqual(["metrics/1"]);
 });
 
+test("a kill while shards are opened that never will leaves a store that starts", async () => {
+  const m = new StoreMachine({ seed: 5, store: { shards: 1 } });
+  const { store } = await m.boot();
+  m.kv.inject({ on: "open", path: "/metrics/", fails: "EMFILE", delayMs: 500, times: 1_000 });
+  store.operator.createDatabase(metrics).catch(() => undefined);
+  await m.clock.advance(250);
+  m.kill();
+  expect(isThere((await m.boot()).store)).toBe(false);
+  await m.clock.advance(1_000);
+  expect(await m.clock.complete(m.disk.attach().exists("data/db/metrics"))).toBe(false);
+});
+
 test.each(["verify", "repack", "compact"] as const)(
   "%s of all databases goes on with the others when one is dropped",
   async (work) => {
