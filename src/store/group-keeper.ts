@@ -4,7 +4,14 @@
 // One look at a group at a time. One that fails is logged and tried again. Nothing is concluded from
 // a look during which a database has moved in or out: the next one follows at once.
 
-import { type Cancel, type CodedError, type Disk, settlesWithin, toError } from "../base/index.ts";
+import {
+  type Cancel,
+  type CodedError,
+  type Disk,
+  isCodedError,
+  settlesWithin,
+  toError,
+} from "../base/index.ts";
 import type { ShardNumber } from "./api.ts";
 import { nextSpaceState, type SpaceState, type Watermarks } from "./core/watermarks.ts";
 import { Errands } from "./errands.ts";
@@ -142,7 +149,7 @@ export class GroupKeeper {
   }
 
   readonly #failed = (error: unknown): void => {
-    if (this.#closed) return;
+    if (this.#closed || isDrop(error)) return;
     this.#parts.logger.warn("store.quota_look_failed", { reason: toError(error).message });
   };
 
@@ -167,9 +174,13 @@ export class GroupKeeper {
     this.#measuredAtMs.set(group, nowMs);
     const { sinceBytes, rowsBytes, moves } = group;
     let sizeBytes = 0;
-    for (const shard of this.#parts.shardsOf(group)) {
+    for (const { shard, measure } of this.#parts.shardsOf(group)) {
       if (this.#closed) return;
-      sizeBytes += await shard.measure();
+      try {
+        sizeBytes += await measure();
+      } catch (error) {
+        if (!isDrop(shard.failure)) throw error;
+      }
     }
     if (group.moves !== moves) return;
     group.measured(sizeBytes, sinceBytes, rowsBytes);
@@ -194,4 +205,9 @@ export class GroupKeeper {
     const pass = this.#reclaimers.get(group)?.begin(maps, this.#freeBytes);
     pass?.then(() => this.measureSoon(group), this.#failed);
   }
+}
+
+/** A database that goes during a look is no fault. */
+function isDrop(error: unknown): boolean {
+  return isCodedError(error, "STORE_DATABASE_DROPPED");
 }

@@ -222,6 +222,15 @@ test.each(["verify", "repack", "compact"] as const)(
   },
 );
 
+test("a database that is dropped while its group is measured is no fault", async () => {
+  const { m, operator } = await start();
+  m.kv.inject({ on: "read", path: "/metrics/", delayMs: 5_000 });
+  await m.clock.advance(32_000);
+  await m.clock.complete(operator.dropDatabase("metrics"));
+  await m.clock.advance(10_000);
+  expect(m.events.map(({ event }) => event)).not.toContain("store.quota_look_failed");
+});
+
 test("the shards of a dropped database do not stay in memory", async () => {
   const { m, store, operator } = await start();
   const spy = vi.spyOn(LogShard.prototype, "append");
