@@ -102,6 +102,8 @@ test("a reload with databases that a start would refuse changes nothing", async 
   expect(items.find(({ path }) => path === "logger.level")?.value).toBe("info");
   await writeFile(file, "databases: {made: {shards: 1}, fresh: {shards: 7}}\n");
   await done("reload");
+  await writeFile(file, "databases: {made: {retention: {age: 1d}}}\n");
+  await done("reload");
 });
 
 test.each([
