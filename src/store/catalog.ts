@@ -3,7 +3,7 @@
 // positions name shards by them.
 //
 // A database that is dropped keeps its record, marked, until its folders are gone: a start in
-// between goes on removing.
+// between goes on removing. One that a node by itself makes is marked too, until its shards are open.
 
 import { isCodedError } from "../base/index.ts";
 import { isSharedFilter, parseTopicFilter } from "../topic/index.ts";
@@ -123,6 +123,11 @@ export function alterRecord(record: DatabaseRecord, change: DatabaseChange): Dat
   return { ...changed, unaltered: record.unaltered ?? alterableOf(record) };
 }
 
+/** Of one that is made by a call: what it was given counts as altered, so no default takes it back. */
+export function asCalled(record: DatabaseRecord): DatabaseRecord {
+  return { ...record, unaltered: alterableOf(plain) };
+}
+
 function alterableOf({ retention, layoutOptions, topics }: Alterable): Alterable {
   return { retention, layoutOptions, topics };
 }
@@ -139,14 +144,49 @@ export function fitDatabase(existing: DatabaseRecord, spec: DatabaseSpec): Datab
   return applyChange(existing, spec);
 }
 
+/**
+ * With what the settings fix of a database of its name: the next start would refuse another.
+ * @throws STORE_DATABASE_INVALID.
+ */
+export function shapeAsConfigured(spec: DatabaseSpec, all: readonly DatabaseSpec[]): DatabaseSpec {
+  let shaped = spec;
+  for (const key of ["layout", "shards"] as const) {
+    const fixed = all.find(({ name }) => name === spec.name)?.[key];
+    if (fixed === undefined) continue;
+    if ((spec[key] ?? fixed) !== fixed) {
+      const reason = `the configuration gives it ${key} ${fixed}; leave that out, or change it there`;
+      throw storeErrors.databaseInvalid({ database: spec.name, reason });
+    }
+    shaped = { ...shaped, [key]: fixed };
+  }
+  return shaped;
+}
+
 /** @throws STORE_DATABASE_EXISTS, STORE_DATABASE_INVALID, STORE_LIMIT_REACHED. */
 export async function createDatabase(
   meta: CatalogueRows,
   spec: DatabaseSpec,
   origin?: Origin,
 ): Promise<DatabaseRecord> {
-  const wanted = parseSpec(spec);
-  const key = cataloguePrefix + spec.name;
+  return insertDatabase(meta, parseSpec(spec), origin);
+}
+
+/** Takes its name and its numbers; it counts as dropped until it is put anew. @throws the same. */
+export async function reserveDatabase(
+  meta: CatalogueRows,
+  spec: DatabaseSpec,
+): Promise<DatabaseRecord> {
+  const { record, shardCount } = parseSpec(spec);
+  return insertDatabase(meta, { record: { ...record, isDropped: true }, shardCount });
+}
+
+async function insertDatabase(
+  meta: CatalogueRows,
+  wanted: ReturnType<typeof parseSpec>,
+  origin?: Origin,
+): Promise<DatabaseRecord> {
+  const { name } = wanted.record;
+  const key = cataloguePrefix + name;
   const databases = await readCatalogue(meta);
   if (databases.length >= databasesMax) {
     throw storeErrors.limitReached({ limit: "the number of databases", max: databasesMax });
@@ -165,7 +205,7 @@ export async function createDatabase(
     return value;
   } catch (error) {
     if (!isCodedError(error, "STORE_PRECONDITION_FAILED")) throw error;
-    throw storeErrors.databaseExists({ database: spec.name }, error);
+    throw storeErrors.databaseExists({ database: name }, error);
   }
 }
 

@@ -9,7 +9,7 @@ import type { WriteAheadLog } from "../log/index.ts";
 import { alarmsOf } from "./alarms.ts";
 import type { MapShard, Positions, ShardNumber } from "./api.ts";
 import { invalid, isText, isWhole } from "./arguments.ts";
-import { builtInDatabases, checkSpecKeys } from "./catalog.ts";
+import { builtInDatabases, checkSpecKeys, shapeAsConfigured } from "./catalog.ts";
 import { type Amount, type Generation, totalOf } from "./core/generations.ts";
 import { type DropParts, dropDatabase } from "./database-drop.ts";
 import { type Databases, holdsByShard, type OpenDatabase } from "./databases.ts";
@@ -55,6 +55,8 @@ import { waitingStreams } from "./waiting.ts";
 
 export type OperatorParts = DropParts & {
   readonly changes: Pick<Databases, "create" | "alter" | "drop">;
+  /** Those that a start makes, or fits. */
+  readonly configured: readonly DatabaseSpec[];
   readonly groups: Groups;
   readonly hangs: HangWatch;
   readonly checkPositions: (...all: readonly Positions[]) => void;
@@ -70,6 +72,7 @@ type HoldOptions = {
 export class Operator implements StoreOperator {
   readonly #databases: Databases;
   readonly #changes: OperatorParts["changes"];
+  readonly #configured: readonly DatabaseSpec[];
   readonly #dropParts: DropParts;
   readonly #groups: Groups;
   readonly #hangs: HangWatch;
@@ -80,6 +83,7 @@ export class Operator implements StoreOperator {
   constructor(parts: OperatorParts) {
     this.#databases = parts.databases;
     this.#changes = parts.changes;
+    this.#configured = parts.configured;
     this.#dropParts = parts;
     this.#groups = parts.groups;
     this.#hangs = parts.hangs;
@@ -97,7 +101,8 @@ export class Operator implements StoreOperator {
   async createDatabase(spec: DatabaseSpec): Promise<DatabaseInfo> {
     checkSpecKeys(spec.name, spec);
     this.#groups.check(spec.name, spec.group);
-    return this.#describeDatabase(await this.#changes.create(spec));
+    const shaped = shapeAsConfigured(spec, this.#configured);
+    return this.#describeDatabase(await this.#changes.create(shaped));
   }
 
   async alterDatabase(name: string, change: DatabaseChange): Promise<DatabaseInfo> {
@@ -251,18 +256,24 @@ export class Operator implements StoreOperator {
 
   async repack(options: RepackOptions = {}): Promise<RepackReport> {
     if (!((options.bytesPerSecondMax ?? 1) > 0)) throw invalid("bytesPerSecondMax", "positive");
-    return repackSlabs(this.#chosen(options), options, this.#clock);
+    return this.#rewrite(options, (chosen) => repackSlabs(chosen, options, this.#clock));
   }
 
   async compact(options: WorkOptions = {}): Promise<CompactReport> {
-    return compactStores(this.#chosen(options), options, this.#log);
+    return this.#rewrite(options, (chosen) => compactStores(chosen, options, this.#log));
   }
 
   async logicalHash(number: ShardNumber, isMoot?: () => boolean): Promise<string> {
     for (const { shards } of this.#databases.list) {
       const found = shards.find(({ shard }) => shard.number === number);
       if (found === undefined) continue;
-      return "map" in found ? hashMapShard(found.map, isMoot) : hashLogShard(found.log, isMoot);
+      const hashing =
+        "map" in found ? hashMapShard(found.map, isMoot) : hashLogShard(found.log, isMoot);
+      return hashing.catch((error: unknown) => {
+        // A drop closes what is being read.
+        if (isMoot?.() === true) return "";
+        throw error;
+      });
     }
     throw storeErrors.shardMissing({ shard: number });
   }
@@ -275,6 +286,14 @@ export class Operator implements StoreOperator {
     if (shard === undefined || chosen.some(({ record }) => record.shards.includes(shard)))
       return chosen;
     throw storeErrors.shardMissing({ shard });
+  }
+
+  /** However it ends, their groups are measured anew. */
+  #rewrite<T>(options: WorkOptions, work: (chosen: readonly OpenDatabase[]) => Promise<T>) {
+    const chosen = this.#chosen(options);
+    return work(chosen).finally(() => {
+      for (const { group } of chosen) this.#groups.keeper?.measureSoon(group);
+    });
   }
 
   #hold(name: string, database: OpenDatabase): HoldInfo {

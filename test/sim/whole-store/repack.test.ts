@@ -1,5 +1,5 @@
 import { describe, expect, test } from "vitest";
-import type { LocalStore } from "../../../src/store/index.ts";
+import { groupSettingsDefault, type LocalStore } from "../../../src/store/index.ts";
 import { amount } from "../../support/amount.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { type MachineOptions, StoreMachine } from "../../support/store-machine.ts";
@@ -276,6 +276,25 @@ describe("packing a generation anew", () => {
     expect((await readAll(m, store)).values).toHaveLength(60);
   });
 
+  test.each([
+    ["every other one", 1, 20, 0],
+    ["every other large one", 1, 40_000, 1],
+    ["every other run", 16, 20, 1],
+  ])("where %s has expired, no slab is packed in vain", async (_, run, frameBytes, packed) => {
+    const m = oneShard(17);
+    const { store } = await m.boot();
+    const [soonUs, frame] = [m.clock.wallUs() + 5_000_000, Buffer.alloc(frameBytes)];
+    const appends = Array.from({ length: run * 60 }, (_, n) => {
+      const expiryUs = Math.floor(n / run) % 2 === 0 ? 0 : soonUs;
+      return append(store, appendRequest("t", "", { frame, expiryUs }));
+    });
+    await m.clock.complete(Promise.all(appends));
+    await m.clock.complete(store.rotate());
+    await m.clock.advance(10_000);
+    expect(await repack(m, store)).toMatchObject({ packed, ttvsExpired: packed * run * 30 });
+    expect(await repack(m, store)).toMatchObject({ slabs: 1, packed: 0 });
+  });
+
   test("a slab with a block that cannot be read stays as it is", async () => {
     const m = oneShard(10);
     const { store } = await m.boot();
@@ -326,6 +345,66 @@ describe("packing a generation anew", () => {
     expect(report).toMatchObject({ packed: 0, withoutRoom: 1 });
     expect(folders(m)).toEqual(["g00000001", "g00000002"]);
   });
+
+  test("gives way to messages that need its room, and nothing is sacrificed for it", async () => {
+    const quotaBytes = 8_000_000;
+    const groups = [{ ...groupSettingsDefault, quotaBytes, onFull: "drop_oldest" as const }];
+    const m = oneShard(15, { groups, generationBytesMax: quotaBytes });
+    const { store } = await m.boot();
+    const frame = Buffer.alloc(quotaBytes / 100);
+    const fill = async (percent: number): Promise<void> => {
+      for (let n = 0; n < percent; n++) {
+        await m.clock.complete(append(store, appendRequest("big", "", { frame })));
+      }
+    };
+    await fill(25);
+    await m.clock.complete(store.rotate());
+    await m.clock.complete(store.operator.compact());
+    await m.clock.advance(2_000);
+    const packing = store.operator.repack({ all: true, bytesPerSecondMax: frame.length / 2 });
+    await m.clock.advance(44_000);
+    expect(folders(m)).toContain("g00000001p1");
+    await fill(52);
+    expect(await m.clock.complete(packing)).toMatchObject({ packed: 0, withoutRoom: 1 });
+    await m.clock.advance(2_000);
+    expect(store.counters).toMatchObject({ quotaFullTimes: 0, generationsSacrificed: 0 });
+    expect(folders(m)).toEqual(["g00000001", "g00000002"]);
+  });
+
+  test("its group is measured behind it", async () => {
+    const m = oneShard(16);
+    const { store } = await m.boot();
+    await sparse(m, store, 60);
+    await m.clock.advance(31_000);
+    const sizeBytes = () => store.operator.groups()[0]!.physicalBytes;
+    const before = sizeBytes();
+    await repack(m, store);
+    await m.clock.advance(100);
+    expect(sizeBytes()).toBeLessThan(before);
+  });
+});
+
+type Work = (store: LocalStore) => Promise<unknown>;
+const works: Record<string, Work> = {
+  verify: ({ operator }) => operator.verify(),
+  repack: ({ operator }) => operator.repack(),
+  compact: ({ operator }) => operator.compact(),
+  stats: ({ operator }) => operator.stats(),
+  explain: ({ operator }) => operator.explain("#"),
+  spotCheck: ({ operator }) => operator.spotCheck(),
+  logicalHash: ({ operator }) =>
+    operator.logicalHash(3, () => operator.generations(3).length === 1),
+};
+
+test.each(Object.entries(works))("%s passes over a generation that is dropped", async (_, work) => {
+  const m = oneShard(18);
+  const { store } = await m.boot();
+  await sparse(m, store, 30);
+  m.kv.inject({ on: "read", path: "g00000001/", delayMs: 1_000 });
+  const working = work(store);
+  await m.clock.advance(500);
+  await m.clock.complete(Promise.all([working, store.dropUntil(Number.MAX_SAFE_INTEGER)]));
+  expect(m.events.filter(({ event }) => /lost|failed/.test(event))).toEqual([]);
 });
 
 describe("windows", () => {
