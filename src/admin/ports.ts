@@ -1,7 +1,7 @@
 // What the admin room needs of the node it shows. `node` implements it; tests have their own.
 
 import type { Slices } from "../base/index.ts";
-import type { AccessAction, LivePage, TapListener } from "../broker/index.ts";
+import type { AccessAction, LivePage, TapListener, UserExpectation } from "../broker/index.ts";
 import type { GroupInspector, Retained, SessionInspector } from "../session/index.ts";
 import type { Alarm, OwedReaders, ShardNumber, StoreOperator, Ttv } from "../store/index.ts";
 import type {
@@ -84,7 +84,7 @@ export interface AccessControl {
     name: string,
     password: string,
     isScram: boolean,
-    expect?: "known" | "new",
+    expect?: UserExpectation,
   ): Promise<boolean>;
   /** False: there was none. */
   removeUser(name: string): Promise<boolean>;

@@ -81,9 +81,8 @@ export type TaskRun = {
 /** Ends early, without an error, when it is stopped. */
 export function workOff(run: TaskRun): Promise<void> {
   const { kind } = run.stored;
-  if (kind === "export") return patiently(run, exportAll, () => run.stored.position !== undefined);
-  if (kind === "drop")
-    return patiently(run, dropGenerations, () => run.stored.progress !== undefined);
+  if (kind === "export") return patiently(run, exportAll, "position");
+  if (kind === "drop") return patiently(run, dropGenerations, "progress");
   if (kind === "evacuate") return evacuateClients(run);
   return eachShard(run, kind);
 }
@@ -96,14 +95,14 @@ const behindCodes = ["ADMIN_NO_COPY", "ADMIN_BEHIND", "ADMIN_NO_MAJORITY", "ADMI
 async function patiently(
   run: TaskRun,
   work: (run: TaskRun) => Promise<void>,
-  hasBegun: () => boolean,
+  signOfBegin: "position" | "progress",
 ): Promise<void> {
   while (!run.isStopped()) {
     try {
       return await work(run);
     } catch (error) {
       const isBehind = isCodedError(error) && behindCodes.includes(error.code);
-      if (!isBehind || !hasBegun()) throw error;
+      if (!isBehind || run.stored[signOfBegin] === undefined) throw error;
       const { progress } = run.stored;
       if (progress !== undefined) run.onProgress({ ...progress, what: "waiting for a copy" });
       await sleep(run.clock, copyWaitMs);
@@ -197,7 +196,7 @@ async function dropGenerations(run: TaskRun): Promise<void> {
   await store.reach?.logs(database);
   const all = () => operator.shards(database).flatMap(({ number }) => operator.generations(number));
   const left = () =>
-    all().filter(({ state, toUs }) => state === "sealed" && (toUs ?? 0) <= untilUs);
+    all().filter(({ state, toUs }) => state !== "dropping" && (toUs ?? Infinity) <= untilUs);
   const droppedBefore = Number(stored.report.generations ?? 0);
   const total = droppedBefore + left().length;
   const ends = [...new Set(left().map(({ toUs = 0 }) => toUs))].sort((a, b) => a - b);

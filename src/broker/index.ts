@@ -33,7 +33,7 @@ export {
 export { hashForScram, hashPassword, parsePasswordHash } from "./auth/password-hash.ts";
 export { passwordMethod, SwappedUsers, type Users } from "./auth/password-method.ts";
 export { scramMethod } from "./auth/scram.ts";
-export { type StoredUser, StoredUsers } from "./auth/stored-users.ts";
+export { type StoredUser, StoredUsers, type UserExpectation } from "./auth/stored-users.ts";
 export * from "./auth/types.ts";
 export { PasswordVerifier, verifierSettingsDefault } from "./auth/verifier.ts";
 export { Broker, type BrokerComponents, createBroker, type SessionPorts } from "./broker.ts";

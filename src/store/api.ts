@@ -553,7 +553,10 @@ export interface Store {
 
   /** Of a store that marks its positions. @throws STORE_POSITION_FOREIGN, STORE_POSITION_GONE. */
   checkPositions?(...all: readonly Positions[]): void;
-  /** Offers begin in a later turn of the event loop, without a `wake`. @throws as `checkPositions`. */
+  /**
+   * Offers begin in a later turn of the event loop, without a `wake`; of a closed store none come.
+   * @throws as `checkPositions`.
+   */
   subscribe<T>(options: SubscriberOptions<T>): Subscriber<T>;
   /** TTVs by reference, undefined where the body is gone. Order of the input. Shares turns. */
   fetch(refs: readonly TtvRef[]): Promise<Array<Ttv | undefined>>;

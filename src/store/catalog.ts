@@ -8,6 +8,7 @@
 import { isCodedError } from "../base/index.ts";
 import { isSharedFilter, parseTopicFilter } from "../topic/index.ts";
 import type { CatalogueRows, CatalogueTransaction } from "./catalog-rows.ts";
+import { ltsSettingsDefault } from "./core/lts.ts";
 import { storeErrors } from "./errors.ts";
 import type {
   DatabaseChange,
@@ -94,7 +95,7 @@ export async function ensureDatabase(
   const existing = (await readCatalogue(meta)).find((each) => each.name === spec.name);
   if (existing === undefined || existing.isDropped) return createDatabase(meta, spec);
   const changed = keepAltered(existing, fitDatabase({ ...existing, ...existing.unaltered }, spec));
-  if (JSON.stringify(changed) === JSON.stringify(existing)) return existing;
+  if (isSame(changed, existing)) return existing;
   await putDatabase(meta, changed);
   return changed;
 }
@@ -103,15 +104,23 @@ export async function ensureDatabase(
 function keepAltered(existing: DatabaseRecord, wanted: DatabaseRecord): DatabaseRecord {
   const { unaltered } = existing;
   if (unaltered === undefined) return wanted;
-  const later = <T>(of: (values: Alterable) => T): T =>
-    of(JSON.stringify(of(wanted)) === JSON.stringify(of(unaltered)) ? existing : wanted);
+  const later = <T>(of: (values: Alterable) => T, meaning = (value: T) => value): T => {
+    const isAltered = !isSame(of(existing), of(unaltered));
+    return of(isAltered && isSame(meaning(of(wanted)), meaning(of(unaltered))) ? existing : wanted);
+  };
+  // The settings of a node spell their defaults out.
+  const { streamsMax, bytesMax: trieBytesMax, thresholds } = ltsSettingsDefault;
+  const usual = { patterns: [], streamsMax, trieBytesMax, thresholds };
   return {
     ...wanted,
     retention: {
       ageMs: later(({ retention }) => retention.ageMs),
       bytes: later(({ retention }) => retention.bytes),
     },
-    layoutOptions: later(({ layoutOptions }) => layoutOptions),
+    layoutOptions: later(
+      ({ layoutOptions }) => layoutOptions,
+      (options) => ({ ...usual, ...options }),
+    ),
     topics: later(({ topics }) => topics),
     unaltered: alterableOf(wanted),
   };
@@ -123,9 +132,13 @@ export function alterRecord(record: DatabaseRecord, change: DatabaseChange): Dat
   return { ...changed, unaltered: record.unaltered ?? alterableOf(record) };
 }
 
-/** Of one that is made by a call: what it was given counts as altered, so no default takes it back. */
-export function asCalled(record: DatabaseRecord): DatabaseRecord {
-  return { ...record, unaltered: alterableOf(plain) };
+/** Of one that is made by a call: what it was given counts as altered, so no start takes it back. */
+export function asCalled(record: DatabaseRecord, configured?: DatabaseSpec): DatabaseRecord {
+  return { ...record, unaltered: alterableOf(configured ? parseSpec(configured).record : plain) };
+}
+
+export function isSame<T>(a: T, b: T): boolean {
+  return JSON.stringify(a) === JSON.stringify(b);
 }
 
 function alterableOf({ retention, layoutOptions, topics }: Alterable): Alterable {
@@ -145,21 +158,22 @@ export function fitDatabase(existing: DatabaseRecord, spec: DatabaseSpec): Datab
 }
 
 /**
- * With what the settings fix of a database of its name: the next start would refuse another.
- * @throws STORE_DATABASE_INVALID.
+ * With what the settings say of a database of its name, where it says nothing itself.
+ * @throws STORE_DATABASE_INVALID for a shape that the next start would refuse.
  */
-export function shapeAsConfigured(spec: DatabaseSpec, all: readonly DatabaseSpec[]): DatabaseSpec {
-  let shaped = spec;
-  for (const key of ["layout", "shards"] as const) {
-    const fixed = all.find(({ name }) => name === spec.name)?.[key];
-    if (fixed === undefined) continue;
-    if ((spec[key] ?? fixed) !== fixed) {
-      const reason = `the configuration gives it ${key} ${fixed}; leave that out, or change it there`;
-      throw storeErrors.databaseInvalid({ database: spec.name, reason });
-    }
-    shaped = { ...shaped, [key]: fixed };
+export function shapeAsConfigured(spec: DatabaseSpec, configured: DatabaseSpec): DatabaseSpec {
+  const layout = configured.topics?.length ? "log" : configured.layout;
+  for (const [key, fixed] of [
+    ["layout", layout],
+    ["shards", configured.shards],
+  ] as const) {
+    if (fixed === undefined || (spec[key] ?? fixed) === fixed) continue;
+    const reason = `the configuration gives it ${key} ${fixed}; leave that out, or change it there`;
+    throw storeErrors.databaseInvalid({ database: spec.name, reason });
   }
-  return shaped;
+  const said = Object.entries(spec).filter(([, value]) => value !== undefined);
+  const retention = { ...configured.retention, ...spec.retention };
+  return { ...configured, ...Object.fromEntries(said), retention };
 }
 
 /** @throws STORE_DATABASE_EXISTS, STORE_DATABASE_INVALID, STORE_LIMIT_REACHED. */

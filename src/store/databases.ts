@@ -382,12 +382,14 @@ export class Databases {
 
   // -------------------------------------------------------------- changes
 
-  create(spec: DatabaseSpec): Promise<OpenDatabase> {
+  /** `configured`: what the settings say of one of its name. */
+  create(spec: DatabaseSpec, configured?: DatabaseSpec): Promise<OpenDatabase> {
     // Not among the changes: a removal waits for a work slot, and they would wait with it.
     const removal = this.removalOf(spec.name);
-    if (removal !== undefined) return removal.then(() => this.create(spec));
+    if (removal !== undefined) return removal.then(() => this.create(spec, configured));
     return this.#change(async () => {
-      const record = asCalled({ ...(await reserveDatabase(this.#meta(), spec)), isDropped: false });
+      const reserved = await reserveDatabase(this.#meta(), spec);
+      const record = asCalled({ ...reserved, isDropped: false }, configured);
       if (record.layout === "log") this.announce(record);
       let covered: Promise<void> | undefined;
       const cover = (entered: OpenDatabase): void => {

@@ -43,6 +43,7 @@ export class GroupKeeper {
   #space: SpaceState = "roomy";
   #spaceAtMs = 0;
   #freeBytes = 0;
+  #totalBytes = 0;
   #cancel: Cancel | undefined;
   #kicked = false;
   #looking = false;
@@ -71,6 +72,12 @@ export class GroupKeeper {
   get refusal(): CodedError | undefined {
     if (this.#space === "roomy") return undefined;
     return storeErrors.volumeLow({ dir: this.#parts.dir, freeBytes: this.#freeBytes });
+  }
+
+  /** Whether the volume would not be low with so much more on it. */
+  hasRoomFor(sizeBytes: number): boolean {
+    const space = { freeBytes: this.#freeBytes - sizeBytes, totalBytes: this.#totalBytes };
+    return nextSpaceState("roomy", space, this.#parts.watermarks) === "roomy";
   }
 
   /** The last room belongs to deletes and progress. */
@@ -157,6 +164,7 @@ export class GroupKeeper {
     const { disk, dir, watermarks, clock, logger } = this.#parts;
     const space = await disk.space(dir);
     this.#freeBytes = space.freeBytes;
+    this.#totalBytes = space.totalBytes;
     const state = nextSpaceState(this.#space, space, watermarks);
     if (state === this.#space) return;
     const fields = { dir, freeBytes: space.freeBytes, totalBytes: space.totalBytes, state };

@@ -76,6 +76,7 @@ export type GroupParts = {
   readonly refusal: () => CodedError | undefined;
   /** The same where the last room of the volume is left to deletes and progress. */
   readonly lastRoomRefusal?: () => CodedError | undefined;
+  readonly volumeHasRoomFor?: (sizeBytes: number) => boolean;
   /** Many rows have come. */
   readonly onRows?: () => void;
   /** Seals what is open in the shards of the group. */
@@ -158,6 +159,11 @@ export class Group {
    */
   lend(deltaBytes: number): void {
     this.#lentBytes += deltaBytes;
+  }
+
+  /** Asked before the work: what it has written by then is missing on the volume. */
+  get volumeHoldsLent(): boolean {
+    return this.#parts.volumeHasRoomFor?.(this.#lentBytes) ?? true;
   }
 
   /** Whether the volume has room, and the group would not be full with what is lent. */

@@ -55,6 +55,7 @@ export class Groups {
           clock: parts.clock,
           refusal: () => this.#keeper?.refusal,
           lastRoomRefusal: () => this.#keeper?.lastRoomRefusal,
+          volumeHasRoomFor: (sizeBytes) => this.#keeper?.hasRoomFor(sizeBytes) ?? true,
           onRows: () => this.grown(group),
           relieve: () => {
             for (const { log, map } of this.shardsOf(group)) (log ?? map)?.relieve();

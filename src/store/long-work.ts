@@ -152,6 +152,7 @@ async function inLentRoom<T>(
   };
   group.lend(sizeBytes);
   try {
+    if (!group.volumeHoldsLent) return "no_room";
     checkRoom();
     return await work(checkRoom);
   } catch (error) {

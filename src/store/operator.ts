@@ -101,8 +101,9 @@ export class Operator implements StoreOperator {
   async createDatabase(spec: DatabaseSpec): Promise<DatabaseInfo> {
     checkSpecKeys(spec.name, spec);
     this.#groups.check(spec.name, spec.group);
-    const shaped = shapeAsConfigured(spec, this.#configured);
-    return this.#describeDatabase(await this.#changes.create(shaped));
+    const configured = this.#configured.find(({ name }) => name === spec.name);
+    const shaped = configured === undefined ? spec : shapeAsConfigured(spec, configured);
+    return this.#describeDatabase(await this.#changes.create(shaped, configured));
   }
 
   async alterDatabase(name: string, change: DatabaseChange): Promise<DatabaseInfo> {

@@ -25,6 +25,7 @@ import {
   createDatabase,
   type DatabaseRecord,
   fitDatabase,
+  isSame,
   type Origin,
   readCatalogue,
   readNextShard,
@@ -326,8 +327,4 @@ function isAsWanted(record: DatabaseRecord | undefined, spec: DatabaseSpec): boo
   const { layout = record.layout, shards = record.shards.length } = spec;
   const fits = layout === record.layout && shards === record.shards.length;
   return fits && isSame(applyChange(record, spec), record);
-}
-
-function isSame(one: object, other: object): boolean {
-  return JSON.stringify(one) === JSON.stringify(other);
 }

@@ -35,6 +35,7 @@ import {
   type DatabaseRecord,
   ensureDatabase,
   fitDatabase,
+  isSame,
   metaDatabase,
   readCatalogue,
 } from "./catalog.ts";
@@ -272,7 +273,7 @@ export class LocalStore implements Store {
       try {
         if (this.#shared !== undefined) return await this.#shared.ensure(spec);
         const record = await ensureDatabase(catalogue, spec);
-        if (JSON.stringify(fitDatabase(record, spec)) === JSON.stringify(record)) return;
+        if (isSame(fitDatabase(record, spec), record)) return;
         this.#components.logger.warn("store.database_unlike_configured", { database: spec.name });
         return;
       } catch (error) {

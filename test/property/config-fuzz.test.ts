@@ -96,7 +96,7 @@ test("nested options of databases in a file are taken as a whole, or refused by 
       const again = read({ file: file(showConfig(found.effective, { origin: false })) });
       expect(typeof again === "string" ? again : again.settings).toEqual(found.settings);
     }),
-    { numRuns: amount(100, 600) },
+    { numRuns: amount(100, 600), examples: [[{ metrics: {} }]] },
   );
   // Some thirty of a hundred are: the bound is out of the reach of chance.
   expect(taken).toBeGreaterThan(5);

@@ -6,6 +6,7 @@ import type { Caller } from "../../src/admin/guard.ts";
 import { messageHandlers } from "../../src/admin/handlers/messages.ts";
 import { sessionHandlers } from "../../src/admin/handlers/sessions.ts";
 import { storageHandlers } from "../../src/admin/handlers/storage.ts";
+import { type TaskRun, workOff } from "../../src/admin/task-work.ts";
 import { Totals } from "../../src/admin/totals.ts";
 import { isCodedError, SeededRandom } from "../../src/base/index.ts";
 import { hashPassword, StoredRules, StoredUsers } from "../../src/broker/index.ts";
@@ -28,9 +29,12 @@ async function start(seed: string) {
   return { clock: cluster.clock, a, b, c };
 }
 
+const partsOf = (machine: MqttMachine) =>
+  runningPartsOf({ ...machine.parts!, security: securityOf(machine), clock: machine.clock });
+
 function ordersAt(machine: MqttMachine) {
   const { clock } = machine;
-  const parts = runningPartsOf({ ...machine.parts!, security: securityOf(machine), clock });
+  const parts = partsOf(machine);
   const [running, totals] = [() => parts, new Totals(clock)];
   const tasks = { cancelEvacuations: async () => undefined };
   const handlers = {
@@ -38,17 +42,19 @@ function ordersAt(machine: MqttMachine) {
     ...messageHandlers(running, clock, totals),
     ...storageHandlers(running),
   };
-  /** Said again while the member answers that it is behind. */
-  return async <K extends keyof typeof handlers>(name: K, input: Partial<InputOf<K>>) => {
-    for (let tries = 1; ; tries++) {
-      try {
-        const answer = handlers[name](input as never, {} as Caller, () => false);
-        return await clock.complete(Promise.resolve<unknown>(answer));
-      } catch (error) {
-        if (tries === 10 || !isCodedError(error) || error.kind !== "retry") throw error;
-      }
+  return <K extends keyof typeof handlers>(name: K, input: Partial<InputOf<K>>) =>
+    again(clock, async () => handlers[name](input as never, {} as Caller, () => false));
+}
+
+/** Said again while the member answers that it is behind. */
+async function again(clock: MqttCluster["clock"], order: () => Promise<unknown>) {
+  for (let tries = 1; ; tries++) {
+    try {
+      return await clock.complete(order());
+    } catch (error) {
+      if (tries === 10 || !isCodedError(error) || error.kind !== "retry") throw error;
     }
-  };
+  }
 }
 
 /** `s` is away with a filter. `c` has missed what is done `meanwhile`, and is back in this moment. */
@@ -91,6 +97,34 @@ test("a session is not ended as one without a backlog for what the member has ye
 test("a purge drops all that was acked before", async () => {
   const { a, order } = await missed(oneMessage);
   await order("purgeSessions", { body: { clientId: "s", dryRun: false } });
+  expect(await waitingAt(a)).toEqual([]);
+});
+
+test("so it does for a client that is connected to the member that lags", async () => {
+  const { clock, a, c } = await start("served behind");
+  const properties = { sessionExpiryS: 3_600, receiveMaximum: 1 };
+  const s = await SimClient.connect(c, "s", { properties });
+  await s.ask(subscribePacket("t", 1), "suback");
+  s.isMute = true;
+  const p = await SimClient.connect(a, "p");
+  await p.ask(publishPacket("t", "fills the window", 1), "puback");
+  await s.has("publish");
+  const heal = cluster.cut(c);
+  await oneMessage(a, p);
+  heal();
+  await ordersAt(a)("purgeSessions", { body: { clientId: "s", dryRun: false } });
+  await clock.advance(5_000);
+  expect(await waitingAt(a)).not.toContain("m");
+});
+
+test("a drop takes a generation that was sealed meanwhile", async () => {
+  const { clock, a, c } = await missed(async (at, publisher) => {
+    await oneMessage(at, publisher);
+    await at.clock.complete(at.parts!.store.operator.rotate());
+  });
+  const stored = { kind: "drop", options: { untilUs: clock.wallUs(), force: true }, report: {} };
+  const run = { stored, store: partsOf(c), clock, onProgress: vi.fn(), save: vi.fn() };
+  await again(clock, () => workOff({ ...run, isStopped: () => false } as unknown as TaskRun));
   expect(await waitingAt(a)).toEqual([]);
 });
 
@@ -146,12 +180,23 @@ test("so is a user: it is not added twice, and can be removed", async () => {
   }
 });
 
+test("a user whose record cannot be read any more is out, and the log says so", async () => {
+  const { clock, a, c } = await start("unreadable");
+  await clock.complete(securityOf(a).users.put("mia", hashes[0]!, 1));
+  const { meta } = a.parts!.store;
+  const [row] = await clock.complete(meta.list("user", { countMax: 1 }));
+  await clock.complete(meta.transact(async (tx) => tx.put(row!.key, Buffer.from("{}"))));
+  await clock.advance(500);
+  expect(securityOf(c).users.find("mia")).toBeUndefined();
+  expect(c.events.map(({ event }) => event)).toContain("node.user_unreadable");
+});
+
 test("users and rules that are written at all nodes at once end alike at each", async () => {
   const { clock, a } = await start("at once");
   // One more at a node: its writes are applied in one go with those of that node.
   const { meta } = a.parts!.store;
   const twin = { users: new StoredUsers(meta, () => undefined), rules: new StoredRules(meta) };
-  await clock.complete(Promise.all([twin.users.load(), twin.rules.load(vi.fn(), vi.fn())]));
+  await clock.complete(Promise.all([twin.users.load(vi.fn()), twin.rules.load(vi.fn(), vi.fn())]));
   const all = [...cluster.machines.map(securityOf), twin];
   for (let round = 0; round < 30; round++) {
     await clock.complete(securityOf(a).users.put("mia", hashes[0]!, 1));

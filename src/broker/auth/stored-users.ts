@@ -31,16 +31,20 @@ export class StoredUsers implements Users {
     this.#changed = changed;
   }
 
-  /** @throws BROKER_USERS_INVALID when a record cannot be read: a lost denial would let somebody in. */
-  async load(): Promise<void> {
-    let fault: unknown;
+  /**
+   * A record that cannot be read later is told to `unread`; whom it names is not let in.
+   * @throws BROKER_USERS_INVALID when one cannot be read now: a lost denial would let somebody in.
+   */
+  async load(unread: (error: unknown) => void): Promise<void> {
+    const faults: unknown[] = [];
+    let onFault = (error: unknown): void => void faults.push(error);
     await followRows(this.#meta, prefix, {
       put: (key, value) => {
         this.#forget(nameOf(key));
         try {
           this.#read(key, value);
         } catch (error) {
-          fault ??= error; // behind the start: whom it names is not let in
+          onFault(error);
         }
       },
       gone: (key) => this.#forget(nameOf(key)),
@@ -48,7 +52,8 @@ export class StoredUsers implements Users {
         for (const name of this.#users.keys()) if (!keys.has(keyOf(name))) this.#forget(name);
       },
     });
-    if (fault !== undefined) throw fault;
+    if (faults.length > 0) throw faults[0];
+    onFault = unread;
   }
 
   #forget(name: string): void {

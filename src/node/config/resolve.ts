@@ -63,9 +63,11 @@ class Resolver {
       const name = settingName(key, entry);
       if (entry.node === "field") {
         const fallback = spot.overrides[key] ?? entry.fallback;
-        const value = this.#leaf(entry, path, { fallback, place: spot.place });
         const isSaid = this.#leaves.has(path) || key in spot.overrides;
-        built[name] = isSaid || entry.isOptional !== true ? value : undefined;
+        const hasValue = isSaid || entry.isOptional !== true;
+        built[name] = hasValue
+          ? this.#leaf(entry, path, { fallback, place: spot.place })
+          : undefined;
       } else {
         built[name] = this.#inner(entry, path, spot);
       }

@@ -41,7 +41,7 @@ export type Field<T = unknown, Unit extends string = string> = {
   readonly reload: Reload;
   /** Text of the default, as a file would hold it; undefined when the key must be given. */
   readonly fallback: RawValue | undefined;
-  /** Its default is no wish: the setting is undefined then. */
+  /** Its default is no wish: the setting is undefined then, and is not shown. */
   readonly isOptional?: true;
   /** What is expected, for messages: `a duration such as 15s`. */
   readonly expected: string;

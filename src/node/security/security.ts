@@ -112,7 +112,9 @@ export class Security {
   async open(): Promise<void> {
     const { authentication } = this.#settings;
     const { clock, logger } = this.#components;
-    await this.users.load();
+    await this.users.load((error) =>
+      logger.error("node.user_unreadable", { reason: toError(error).message }),
+    );
     await this.rules.load(
       () => this.#useRules(),
       (error) => logger.error("node.security_kept", { reason: toError(error).message }),

@@ -448,9 +448,10 @@ export class Inspector implements SessionInspector {
       );
       const state = { cursor, inFlight: stored.inFlight.length - gone.length, dropped };
       const writes: MapWrite[] = [
-        ...stateWrites(stored, state),
         ...stored.jobs.map(({ filter }) => deleteKey(keys.job(filter))),
         ...dropWrites(stored, new Set(gone)),
+        // Last: behind the guarded cursor nothing is cut into parts.
+        ...stateWrites(stored, state),
       ];
       await this.#write(clientId, () => ({ writes, guards: unchangedGuardsOf(stored) }));
       table.closed(clientId, state);

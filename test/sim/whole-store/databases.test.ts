@@ -269,16 +269,32 @@ describe("changes at run time and the next start", () => {
     await m.boot();
   });
 
+  test("it has their routes and what else it leaves out, and keeps what it was given", async () => {
+    const retention = { ageMs: 1e7, bytes: 1e9 };
+    const m = machine({ databases: [{ name: "metrics", topics: ["metrics/#"], retention }] });
+    const { operator } = (await m.boot()).store;
+    await m.clock.complete(operator.dropDatabase("metrics"));
+    const map = operator.createDatabase({ name: "metrics", layout: "map", topics: [] });
+    await expect(m.clock.complete(map)).rejects.toThrow("the configuration gives it layout log");
+    const making = operator.createDatabase({ name: "metrics", retention: { ageMs: 9e7 } });
+    const wanted = { topics: ["metrics/#"], retention: { ageMs: 9e7, bytes: 1e9 } };
+    expect(await m.clock.complete(making)).toMatchObject(wanted);
+    m.kill();
+    expect((await m.boot()).store.operator.databases().at(-1)).toMatchObject(wanted);
+  });
+
   test("what a call has given a database is not taken back by defaults of the settings", async () => {
     const m = machine();
     const { operator } = (await m.boot()).store;
-    await m.clock.complete(operator.createDatabase({ ...metrics, retention: { ageMs: 0 } }));
+    const given = { retention: { ageMs: 0 }, layoutOptions: { patterns: ["metrics/+"] } };
+    await m.clock.complete(operator.createDatabase({ ...metrics, ...given }));
     m.kill();
     const retention = { ageMs: 7 * 86_400_000, bytes: 1e9 };
-    const databases = [{ name: "metrics", topics: [], retention }];
+    const layoutOptions = { patterns: [], streamsMax: 256 };
+    const databases = [{ name: "metrics", topics: [], retention, layoutOptions }];
     const { store } = await m.clock.complete(m.open({ databases }));
     await m.clock.complete(store.start());
-    const kept = { topics: metrics.topics, retention: { ageMs: 0, bytes: 1e9 } };
+    const kept = { ...given, topics: metrics.topics, retention: { ageMs: 0, bytes: 1e9 } };
     expect(store.operator.databases().at(-1)).toMatchObject(kept);
   });
 

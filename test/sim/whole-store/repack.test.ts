@@ -1,4 +1,5 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
+import { watermarksDefault } from "../../../src/store/core/watermarks.ts";
 import { groupSettingsDefault, type LocalStore } from "../../../src/store/index.ts";
 import { amount } from "../../support/amount.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
@@ -346,6 +347,16 @@ describe("packing a generation anew", () => {
     expect(folders(m)).toEqual(["g00000001", "g00000002"]);
   });
 
+  test("so does one that would leave the volume low", async () => {
+    const m = oneShard(12);
+    const { store } = await m.boot();
+    await sparse(m, store, 30);
+    vi.spyOn(m.disk, "freeBytes", "get").mockReturnValue(watermarksDefault.low.freeBytes + 100);
+    await m.clock.advance(2_000);
+    expect(store.refusal).toBeUndefined();
+    expect(await repack(m, store)).toMatchObject({ packed: 0, withoutRoom: 1 });
+  });
+
   test("gives way to messages that need its room, and nothing is sacrificed for it", async () => {
     const quotaBytes = 8_000_000;
     const groups = [{ ...groupSettingsDefault, quotaBytes, onFull: "drop_oldest" as const }];
@@ -405,6 +416,7 @@ test.each(Object.entries(works))("%s passes over a generation that is dropped", 
   await m.clock.advance(500);
   await m.clock.complete(Promise.all([working, store.dropUntil(Number.MAX_SAFE_INTEGER)]));
   expect(m.events.filter(({ event }) => /lost|failed/.test(event))).toEqual([]);
+  expect(Object(await working).findings ?? []).toEqual([]);
 });
 
 describe("windows", () => {

@@ -93,7 +93,7 @@ describe("retention", () => {
     expect(logical).toBeGreaterThan(bytes / 3);
   });
 
-  test("by bytes keeps up with many generations a second, and drops the oldest", async () => {
+  test("by bytes keeps up with many generations a second", async () => {
     const bytes = 200_000;
     const m = machine({ shards: 2, generationBytesMax: 20_000, retention: { ageMs: 0, bytes } });
     const { store } = await m.boot();

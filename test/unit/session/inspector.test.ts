@@ -1,11 +1,11 @@
 // The operator's view of sessions: finding the few in trouble, looking without taking, and ending what
 // is stuck.
 
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import { sleep } from "../../../src/base/index.ts";
 import type { SessionQuery } from "../../../src/session/index.ts";
 import { amount } from "../../support/amount.ts";
-import { type TestClient, World, will } from "../../support/session-world.ts";
+import { subscription, type TestClient, World, will } from "../../support/session-world.ts";
 
 async function offline(world: World, clientId: string, filter = `t/${clientId}`) {
   const client = await world.client(clientId).connect();
@@ -433,6 +433,21 @@ describe("changing sessions", () => {
     await world.crash();
     await world.clock.complete(world.sessions.inspector.purge({}, everything));
     expect(await payloads(world.client("s"))).toEqual(["begun"]);
+  });
+
+  test("purge of a large session is written in parts", async () => {
+    const world = await World.start({ settings: { subscriptionsMax: 5_000 } });
+    const s = await world.client("s").connect({ receiveMaximum: 1 });
+    for (const topic of ["t/a", "t/b", "t/c"])
+      await world.publish("p", topic, "m", { retain: true });
+    await s.subscribe("t/#");
+    const filters = Array.from({ length: 4_100 }, (_, n) => subscription(`t/${n}/#`, {}));
+    await world.clock.complete(s.session!.subscribe(filters));
+    await s.disconnect();
+    const write = vi.spyOn(world.store.state("s"), "write");
+    await world.clock.complete(world.sessions.inspector.purge({}, everything));
+    expect(write.mock.calls.length).toBeGreaterThan(1);
+    expect(await payloads(s)).toEqual([]);
   });
 
   test("purge of a connected session passes over what it has no room for", async () => {

@@ -49,6 +49,8 @@ test.each(limits)(
       else expect(value).toMatch(new RegExp(`^refused: .*${field.range}`, "s"));
     }
     if (typeof field.fallback !== "string") return;
+    if (field.isOptional)
+      return expect(await told(key, beside(key, field.fallback))).toBeUndefined();
     expect(numberOf(await told(key, beside(key, field.fallback)))).toBe(numberOf(field.fallback));
   },
 );
