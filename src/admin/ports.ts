@@ -154,6 +154,8 @@ export interface ReachPort {
   states(clientId?: string): Promise<void>;
   /** Messages, generations and holds; of one database, or of all. */
   logs(database?: string): Promise<void>;
+  /** Only where no database of this name is known here yet. */
+  database(name: string | undefined): Promise<void>;
 }
 
 /** What there is once a node is ready. */

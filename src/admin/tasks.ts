@@ -106,6 +106,7 @@ export class Tasks {
   /** Durable when it resolves, or told in the log. @throws ADMIN_BUSY, STORE_DATABASE_NOT_FOUND. */
   async start(kind: TaskKind, options: TaskOptions): Promise<Task> {
     const store = this.#store;
+    if (store?.reach !== undefined) await store.reach.database(options.database);
     if (store === undefined || this.#stopped) throw adminErrors.starting({ state: "not ready" });
     if (this.#active().length >= activeMax)
       throw adminErrors.busy({ what: "tasks", max: activeMax });

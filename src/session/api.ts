@@ -487,7 +487,10 @@ export interface SessionInspector {
    * another node serves, if it is reached. @throws the first failure, when all others are done.
    */
   giveUp(shards: readonly number[]): Promise<void>;
-  /** Ends every session that matches: 0x98 to who is connected, its will is published. */
+  /**
+   * Ends every session that matches: 0x98 to who is connected, its will is published. Where `backlog`
+   * is asked, those of which it is not certain are spared.
+   */
   end(query: SessionQuery, request: ChangeRequest): Promise<SessionsChanged>;
   /**
    * Drops one subscription and what waits because of it, as UNSUBSCRIBE does. False when there was

@@ -7,16 +7,17 @@ export async function allEnded(tasks: ReadonlyArray<Promise<void>>): Promise<voi
 }
 
 export class Lanes {
-  readonly #max: number;
+  /** May be changed while tasks run. */
+  max: number;
   readonly #running = new Set<Promise<void>>();
 
   constructor(max: number) {
-    this.#max = max;
+    this.max = max;
   }
 
   /** Starts the task once a lane is free; resolves when it has started. Tasks must not reject. */
   async run(task: () => Promise<void>): Promise<void> {
-    while (this.#running.size >= this.#max) await Promise.race(this.#running);
+    while (this.#running.size >= this.max) await Promise.race(this.#running);
     const running = task().finally(() => this.#running.delete(running));
     this.#running.add(running);
   }

@@ -16,13 +16,15 @@ type Parts = Pick<SessionContext, "store" | "clock" | "logger" | "settings" | "c
 
 /** Between two rounds: each reads all retained messages of the shards where one has expired. */
 const restMs = 600_000;
-/** Between two pages: a thousand rows a second leave the disk to clients. */
+/** Between two pages, for each shard under way: a thousand rows a second leave the disk to clients. */
 const pagePauseMs = 100;
 /**
  * Both shrink with the share of rows that had expired, down to this: else clients would make such rows
  * faster than they go, and each SUBSCRIBE to their branch reads them all.
  */
 const pauseShareMin = 0.05;
+/** Behind a page of which most had expired the next is so many times as long. */
+const pageGrowth = 5;
 const never = Number.POSITIVE_INFINITY;
 
 export class RetainedSweep {
@@ -76,10 +78,11 @@ export class RetainedSweep {
   async #round(): Promise<void> {
     const { clock } = this.#parts;
     this.#rows = { readCount: 0, expiredCount: 0 };
-    for (const [shard, dueUs] of [...this.#duesUs]) {
-      if (dueUs > clock.wallUs() || !this.#leads(shard) || this.#sweeping.has(shard)) continue;
-      await settlesWithin(clock, restMs, this.#attempt(shard));
-    }
+    const attempts = [...this.#duesUs].flatMap(([shard, dueUs]) => {
+      const isDue = dueUs <= clock.wallUs() && this.#leads(shard) && !this.#sweeping.has(shard);
+      return isDue ? [this.#attempt(shard)] : [];
+    });
+    await settlesWithin(clock, restMs, Promise.all(attempts));
     this.#timer = undefined;
     this.#plan();
   }
@@ -102,15 +105,19 @@ export class RetainedSweep {
   async #sweep(shard: MapShard): Promise<void> {
     const { clock, settings } = this.#parts;
     const bounds = { countMax: settings.retainedPageMax, bytesMax: mapPageBytesMax };
+    const beganUs = clock.wallUs();
     let from: { afterKey?: string } = {};
     while (!this.#isStopped) {
       const page = await shard.list(retainedPrefix, { ...bounds, ...from });
       const nowUs = clock.wallUs();
       const expired: MapEntry[] = [];
+      // A pass that paused for those put since it began would never catch up with their publisher.
+      let passingCount = 0;
       for (const entry of page) {
         const expiryUs = expiryUsOf(entry.value);
         if (expiryUs <= nowUs) expired.push(entry);
         else this.#note(shard, expiryUs);
+        if (expiryUs <= nowUs || entry.timeUs > beganUs) passingCount++;
       }
       if (expired.length > 0 && !this.#isStopped) await this.#delete(shard, expired);
       this.#rows.readCount += page.length;
@@ -118,7 +125,9 @@ export class RetainedSweep {
       const last = page.at(-1);
       if (last === undefined || !isFullPage(page, bounds)) return;
       from = { afterKey: last.key };
-      await sleep(clock, pagePauseMs * pauseShare(expired.length, page.length));
+      const share = pauseShare(passingCount, page.length);
+      bounds.countMax = settings.retainedPageMax * (share < 0.5 ? pageGrowth : 1);
+      await sleep(clock, pagePauseMs * share * this.#sweeping.size);
     }
   }
 

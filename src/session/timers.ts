@@ -54,6 +54,8 @@ const timerMsMax = 2 ** 31 - 1;
 /** Deadlines read at a time: few first, since most sweeps find one or two that are due. */
 const duePageMin = 8;
 const duePageMax = 256;
+/** On a cluster each second that a deadline is late adds `timerJobsMax` lanes, up to so many times. */
+const widthMax = 16;
 const none = Number.POSITIVE_INFINITY;
 
 /** A connection that has ended without notice, and the commit time of the row that names it. */
@@ -169,6 +171,7 @@ export class SessionTimers {
           this.#armUnlessNever(shard, dueUs);
           break;
         }
+        lanes.max = settings.timerJobsMax * this.#widthAt(dueUs);
         await lanes.run(async () => {
           if (!(await this.#settle(shard, entry))) failed = true;
         });
@@ -179,6 +182,13 @@ export class SessionTimers {
     }
     await lanes.idle();
     if (failed) this.#armAt(shard, nowUs + settings.retryDelayMsMax * 1000);
+  }
+
+  /** There each waits for several majorities, and clients come faster than a few lanes end them. */
+  #widthAt(dueUs: number): number {
+    const { context, timeline } = this.#options;
+    if (context.owner === undefined) return 1;
+    return Math.min(widthMax, 1 + Math.floor(Math.max(0, timeline.nowUs() - dueUs) / 1_000_000));
   }
 
   /**

@@ -1,8 +1,9 @@
 // Upkeep of generations: ends the current one in time, drops the oldest when retention says so. All
 // of it by entries of the shard's log, so that every replica and every replay does the same.
 //
-// One step per shard at a time; a step that fails is logged and tried again at the next look. What
-// a hold keeps stays, and what is later than it stays with it.
+// One rotation and one drop per shard at a time, and neither waits for the other: under load a shard
+// is always rotating. A step that fails is logged and tried again at the next look. What a hold keeps
+// stays, and what is later than it stays with it.
 
 import { type Cancel, type Clock, type Logger, toError } from "../base/index.ts";
 import { amountOfShard, type Generation, totalOf } from "./core/generations.ts";
@@ -40,9 +41,8 @@ export type RetentionParts = {
 
 export class RetentionKeeper {
   readonly #parts: RetentionParts;
-  /** Shards with a step under way. */
-  readonly #busy = new Set<LogShard>();
-  /** The last generation that such a step drops: nothing else shall go for their bytes. */
+  readonly #rotating = new Set<LogShard>();
+  /** The last generation of a drop that is under way: nothing else shall go for their bytes. */
   readonly #dropping = new Map<LogShard, number>();
   /** Monotonic time of the last drop by age; at first of the start. */
   readonly #droppedAtMs = new Map<LogShard, number>();
@@ -88,13 +88,14 @@ export class RetentionKeeper {
     const limits = { ageMs: retention.ageMs, bytesMax: generationBytesMax };
     const { currentRow } = log.generations;
     // A build that lays slabs out anew begins with a generation of its own.
-    if (currentRow.layout !== layoutName || isRotationDue(currentRow, nowUs, limits)) {
+    const isDue = currentRow.layout !== layoutName || isRotationDue(currentRow, nowUs, limits);
+    if (isDue && !this.#rotating.has(log)) {
       this.#parts.counters.rotationsDue++;
-      this.#step(log, () => log.rotate());
-      return;
+      this.#rotating.add(log);
+      this.#step(log, log.rotate(), this.#rotating);
     }
     const oldest = droppable(log);
-    if (oldest === undefined || retention.ageMs === 0) return;
+    if (oldest === undefined || retention.ageMs === 0 || this.#dropping.has(log)) return;
     if ((oldest.toUs as number) > nowUs - retention.ageMs * 1_000) return;
     const nowMs = this.#parts.clock.elapsedMs();
     const lastMs = this.#droppedAtMs.get(log);
@@ -155,7 +156,8 @@ export class RetentionKeeper {
     for (const { log, generation } of candidates) {
       if (excessBytes <= 0) break;
       excessBytes -= totalOf(generation).sizeBytes;
-      if (!this.#isResting(log)) excess.set(log, [...(excess.get(log) ?? []), generation]);
+      if (this.#isResting(log) || this.#dropping.has(log)) continue;
+      excess.set(log, [...(excess.get(log) ?? []), generation]);
     }
     return [...excess];
   }
@@ -169,23 +171,22 @@ export class RetentionKeeper {
     }
     const numbers = generations.map(({ number }) => number);
     this.#dropping.set(log, Math.max(...numbers));
-    this.#step(log, () => log.drop(numbers).finally(() => this.#dropping.delete(log)));
+    this.#step(log, log.drop(numbers), this.#dropping);
   }
 
   #isResting(log: LogShard): boolean {
-    return this.#closed || this.#busy.has(log) || log.shard.refusal !== undefined;
+    return this.#closed || log.shard.refusal !== undefined;
   }
 
-  #step(log: LogShard, work: () => Promise<void>): void {
-    this.#busy.add(log);
-    work()
+  #step(log: LogShard, work: Promise<void>, underWay: Pick<Set<LogShard>, "delete">): void {
+    work
       .catch((error: unknown) => {
         if (this.#closed) return;
         this.#parts.counters.retentionFailures++;
         const fields = { shard: log.number, reason: toError(error).message };
         this.#parts.logger.warn("store.retention_failed", fields);
       })
-      .finally(() => this.#busy.delete(log));
+      .finally(() => underWay.delete(log));
   }
 }
 

@@ -168,6 +168,20 @@ test("so is a hold", async () => {
   expect(await order("releaseHold", { params: { hold: "h" }, query: {} })).toEqual({ done: true });
 });
 
+test.each(["rotateDatabase", "dropGenerations", "putHold"] as const)(
+  "so is a database by %s",
+  async (name) => {
+    const { order } = await missed(({ clock, parts }) =>
+      clock.complete(parts!.store.operator.createDatabase({ name: "late", shards: 1 })),
+    );
+    const input = {
+      params: { database: "late", hold: "h" },
+      body: { database: "late", untilUs: 1 },
+    };
+    await expect(order(name, input as never)).resolves.toBeDefined();
+  },
+);
+
 test("so is a user: it is not added twice, and can be removed", async () => {
   for (const isRemoved of [false, true]) {
     const { clock, c } = await missed((a) =>

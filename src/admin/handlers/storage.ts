@@ -66,12 +66,14 @@ export function storageHandlers(running: Running): StorageHandlers {
       return { done: true };
     },
     rotateDatabase: async ({ params: { database } }) => {
+      await running().reach?.database(database);
       await operator().rotate(database);
       return { done: true };
     },
-    dropGenerations: async ({ params: { database }, body: { untilUs, force } }) => ({
-      generations: await operator().dropUntil(untilUs, { database, force }),
-    }),
+    dropGenerations: async ({ params: { database }, body: { untilUs, force } }) => {
+      await running().reach?.database(database);
+      return { generations: await operator().dropUntil(untilUs, { database, force }) };
+    },
     listGroups: () => {
       const groups = operator().groups();
       return listOf(
@@ -112,6 +114,7 @@ export function storageHandlers(running: Running): StorageHandlers {
     },
     listHolds: () => listOf(operator().holds().map(holdView)),
     putHold: async ({ params: { hold }, body }) => {
+      await running().reach?.database(body.database);
       const { afterUs } = body;
       const shards = running().store.logShards;
       const after =

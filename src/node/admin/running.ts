@@ -72,6 +72,10 @@ function reachAt(member: StoreMember, store: NodeParts["store"]): ReachPort {
   return {
     states: (clientId) => states(clientId).catch(explained),
     logs: (database) => logs(database).catch(explained),
+    database: async (name = "messages") => {
+      if (store.operator.databases().some((each) => each.name === name)) return;
+      await store.catalogueBarrier?.()?.catch(explained);
+    },
   };
 }
 

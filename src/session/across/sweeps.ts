@@ -34,6 +34,8 @@ type Led = {
   isBusy: boolean;
   /** Marks of wills at the last look, by commit time: since when each has been seen here. */
   marksMs: ReadonlyMap<number, number>;
+  /** Where the next look at fences goes on. */
+  fencesFrom?: { afterKey: string } | undefined;
 };
 
 const lookMs = 1_000;
@@ -138,7 +140,7 @@ export class Sweeps {
       const [first] = await shard.list(duePrefix, { countMax: 1 });
       if (first !== undefined && dueOfKey(first.key) <= timeline.nowUs()) timers.sweep(shard);
       await this.#adoptWills(shard, led);
-      await this.#forgetFences(shard);
+      await this.#forgetFences(shard, led);
       if (isDue && !this.#isStopped) await this.#settleLost(shard, led, nowMs);
     } catch (error) {
       if (!this.#isStopped) {
@@ -180,9 +182,11 @@ export class Sweeps {
     if (left.length > 0 && !this.#isStopped) await wills.adopt(left);
   }
 
-  async #forgetFences(shard: MapShard): Promise<void> {
+  async #forgetFences(shard: MapShard, led: Led): Promise<void> {
     const oldUs = this.#parts.context.clock.wallUs() - fenceUsMax;
-    const fences = await shard.list(fencePrefix, { countMax: marksMax });
+    const fences = await shard.list(fencePrefix, { countMax: marksMax, ...led.fencesFrom });
+    const last = fences[marksMax - 1];
+    led.fencesFrom = last && { afterKey: last.key };
     for (const { key, timeUs } of fences) {
       if (timeUs > oldUs || this.#isStopped) continue;
       // Made anew meanwhile it stays.

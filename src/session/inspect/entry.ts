@@ -4,8 +4,9 @@
 // never another client that has got its row.
 
 import type { FilterRow, Positions, ShardNumber, Store } from "../../store/index.ts";
-import type { SessionQuery } from "../api.ts";
+import type { BacklogPage, SessionQuery } from "../api.ts";
 import type { Owner } from "../core/records.ts";
+import { sharedTopicFilter } from "../groups/member.ts";
 import { type ClosedState, packState, type StateView, viewState } from "./closed-state.ts";
 import type { ConnectedState, SessionColumns } from "./columns.ts";
 
@@ -80,8 +81,33 @@ export function isMatch(
   { store, nowUs }: { readonly store: Store; readonly nowUs: number },
 ): boolean {
   if (state !== undefined && (state === "connected") !== entry.isConnectedSomewhere) return false;
+  // What is not known is not "none": a claim at another node may just have made it so.
+  if ((backlog === false || dropped === false) && entry.state === undefined) return false;
   if (dropped !== undefined && dropped !== (entry.state?.dropped ?? 0) > 0) return false;
   return backlog === undefined || backlog === hasBacklog(entry, store, nowUs);
+}
+
+/** So far the stored cursor of a client that keeps up may be behind: several checkpoints. */
+const trailsUs = 5_000_000;
+
+/**
+ * Whether what `isMatch` has taken for its backlog is sure enough to end a session for it. "None" is
+ * not where a message is in flight, or may wait in a shared group; "some" is a guess until one is read.
+ */
+export async function isBacklogCertain(
+  entry: TableEntry,
+  backlog: boolean,
+  { nowUs, peek }: { readonly nowUs: number; peek(): Promise<BacklogPage | undefined> },
+): Promise<boolean> {
+  const inFlight = entry.state?.inFlight;
+  if (!backlog) {
+    const isMember = entry.listFilters().some((filter) => sharedTopicFilter(filter) !== undefined);
+    return inFlight === 0 && !isMember;
+  }
+  const isElsewhere = entry.elsewhere !== undefined;
+  if (entry.connected !== undefined || (!isElsewhere && inFlight)) return true;
+  const first = (await peek())?.messages[0];
+  return first !== undefined && (!isElsewhere || first.message.timeUs < nowUs - trailsUs);
 }
 
 /** Where something may wait for a session that was not sent yet: how far it has read there. */

@@ -48,7 +48,7 @@ import {
 import type { Turnstile } from "../turnstile.ts";
 import { type Backlog, backlogPage, countBacklog } from "./backlog.ts";
 import type { ClosedState } from "./closed-state.ts";
-import { hasBacklog, isMatch, type TableEntry, waitingBehind } from "./entry.ts";
+import { hasBacklog, isBacklogCertain, isMatch, type TableEntry, waitingBehind } from "./entry.ts";
 import { readLeftStates } from "./left-states.ts";
 import { checkedCount } from "./page.ts";
 import type { SessionTable } from "./table.ts";
@@ -233,7 +233,11 @@ export class Inspector implements SessionInspector {
   }
 
   end(query: SessionQuery, request: ChangeRequest): Promise<SessionsChanged> {
-    return this.#change(query, request, (clientId) => this.#endOne(clientId));
+    const isSure = (entry: TableEntry, backlog: boolean): Promise<boolean> => {
+      const peek = () => this.peek(entry.clientId, { countMax: 1 });
+      return isBacklogCertain(entry, backlog, { nowUs: this.#parts.context.clock.wallUs(), peek });
+    };
+    return this.#change(query, request, (clientId) => this.#endOne(clientId), isSure);
   }
 
   removeSubscription(clientId: string, filter: string): Promise<boolean | undefined> {
@@ -381,10 +385,10 @@ export class Inspector implements SessionInspector {
     query: SessionQuery,
     request: ChangeRequest,
     changeOne: (clientId: string) => Promise<CameBack | undefined>,
+    isSure?: (entry: TableEntry, backlog: boolean) => Promise<boolean>,
   ): Promise<SessionsChanged> {
     const { found, next } = await this.#find(query, request);
     const clientIds = found.map(({ clientId }) => clientId);
-    if (request.dryRun) return { clientIds, next };
     const { table, context } = this.#parts;
     const { store, clock } = context;
     const lanes = new Lanes(lanesMax);
@@ -393,11 +397,14 @@ export class Inspector implements SessionInspector {
     const change = async (clientId: string): Promise<CameBack | undefined> => {
       // Who has come back, or has read on, since it was found may not be what was asked for.
       const entry = table.get(clientId);
-      if (entry === undefined || !isMatch(entry, query, { store, nowUs: clock.wallUs() })) {
+      const isMeant =
+        entry !== undefined &&
+        (query.backlog === undefined || (await isSure?.(entry, query.backlog)) !== false);
+      if (!isMeant || !isMatch(entry, query, { store, nowUs: clock.wallUs() })) {
         spared.add(clientId);
         return;
       }
-      return changeOne(clientId);
+      return request.dryRun ? undefined : changeOne(clientId);
     };
     for (const clientId of clientIds) {
       await lanes.run(() =>

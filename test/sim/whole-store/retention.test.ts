@@ -108,6 +108,21 @@ describe("retention", () => {
     for (const ofShard of kept) expect(ofShard.length).toBeGreaterThan(1);
   });
 
+  test.each([
+    { ageMs: 0, bytes: 200_000 },
+    { ageMs: 8_000, bytes: 0 },
+  ])("%o is kept by a shard that is always rotating", async (retention) => {
+    const m = machine({ generationBytesMax: 10_000, retention });
+    const { store } = await m.boot();
+    m.kv.inject({ on: "sync", delayMs: 300, times: Number.POSITIVE_INFINITY });
+    for (let n = 0; n < 3_000; n++) {
+      void append(store, appendRequest("a", "x".repeat(1_000)));
+      await m.clock.advance(20);
+    }
+    const kept = generationsOf(store).reduce((sum, { logicalBytes }) => sum + logicalBytes, 0);
+    expect(kept).toBeLessThan(800_000);
+  });
+
   test.each([3 * monthMs, -3 * monthMs])(
     "a wall clock that steps by %d ms takes one generation at most",
     async (stepMs) => {

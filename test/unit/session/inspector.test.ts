@@ -444,6 +444,7 @@ describe("changing sessions", () => {
     const filters = Array.from({ length: 4_100 }, (_, n) => subscription(`t/${n}/#`, {}));
     await world.clock.complete(s.session!.subscribe(filters));
     await s.disconnect();
+    s.take();
     const write = vi.spyOn(world.store.state("s"), "write");
     await world.clock.complete(world.sessions.inspector.purge({}, everything));
     expect(write.mock.calls.length).toBeGreaterThan(1);

@@ -105,3 +105,33 @@ test("nor does a round count what those before it have found", async () => {
   await world.advance(120_000);
   expect(topicsOf(world)).toEqual(["lasts", "late"]);
 });
+
+test("shards are swept side by side, in longer pages behind one that has expired", async () => {
+  const world = await World.start({ settings: { retainedPageMax: 2 } });
+  for (let number = 0; number < 100; number++) await retain(world, `w/${number}`, 1);
+  const lists = world.store.stateShards.map((shard) => vi.spyOn(shard, "list"));
+  await world.advance(roundMs);
+  const orders = lists.map(({ mock }) =>
+    mock.invocationCallOrder.filter((_, at) => mock.calls[at]![0] === "retained/"),
+  );
+  expect(orders.flat().length).toBeLessThan(25);
+  expect(orders[1]![0]).toBeLessThan(orders[0]![1]!);
+});
+
+test("a pass does not pause for rows that were put since it began", async () => {
+  const world = await World.start({ settings: { retainedPageMax: 2 } });
+  await retain(world, "a", 1);
+  const shard = world.store.state("a");
+  const list = shard.list.bind(shard);
+  const timesMs: number[] = [];
+  vi.spyOn(shard, "list").mockImplementation(async (prefix, options) => {
+    if (prefix === "retained/" && timesMs.push(world.clock.elapsedMs()) === 1) {
+      const later = (n: number) => world.publishLater("p", `b/${n}`, "m", { retain: true });
+      await Promise.all(Array.from({ length: 200 }, (_, n) => later(n)));
+    }
+    return list(prefix, options);
+  });
+  await world.advance(roundMs);
+  expect(timesMs.length).toBeGreaterThan(3);
+  expect(timesMs.at(-1)! - timesMs[1]!).toBeLessThan(500);
+});
