@@ -36,7 +36,7 @@ export type AdminClientOptions = {
   /** `http://127.0.0.1:18083`. */
   readonly url: string;
   readonly key?: string;
-  /** Default 30 s, and no limit for a call with `count: "exact"`. */
+  /** Default 30 s, and no limit for `hashShard`, `endSessions` and a call with `count: "exact"`. */
   readonly timeoutMs?: number;
   /** Default: the global one. */
   readonly fetch?: AdminFetch;
@@ -100,7 +100,7 @@ async function request(
   const headers: Record<string, string> = { accept: "application/json" };
   if (options.key !== undefined) headers.authorization = `Bearer ${options.key}`;
   if (call.body !== undefined) headers["content-type"] = "application/json";
-  const isLong = call.query?.count === "exact" || name === "hashShard";
+  const isLong = call.query?.count === "exact" || name === "hashShard" || name === "endSessions";
   const timeoutMs = options.timeoutMs ?? (isLong ? undefined : timeoutMsDefault);
   let response: FetchResponse;
   let text: string;

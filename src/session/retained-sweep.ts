@@ -25,6 +25,8 @@ const pagePauseMs = 100;
 const pauseShareMin = 0.05;
 /** Behind a page of which most had expired the next is so many times as long. */
 const pageGrowth = 5;
+/** A page is deleted by one log entry, which counts each key three times. */
+const pageBytesMax = mapPageBytesMax / 4;
 const never = Number.POSITIVE_INFINITY;
 
 export class RetainedSweep {
@@ -104,7 +106,7 @@ export class RetainedSweep {
 
   async #sweep(shard: MapShard): Promise<void> {
     const { clock, settings } = this.#parts;
-    const bounds = { countMax: settings.retainedPageMax, bytesMax: mapPageBytesMax };
+    const bounds = { countMax: settings.retainedPageMax, bytesMax: pageBytesMax };
     const beganUs = clock.wallUs();
     let from: { afterKey?: string } = {};
     while (!this.#isStopped) {

@@ -173,7 +173,10 @@ export function shapeAsConfigured(spec: DatabaseSpec, configured: DatabaseSpec):
   }
   const said = Object.entries(spec).filter(([, value]) => value !== undefined);
   const retention = { ...configured.retention, ...spec.retention };
-  return { ...configured, ...Object.fromEntries(said), retention };
+  const layoutOptions = spec.layoutOptions && {
+    layoutOptions: { ...configured.layoutOptions, ...spec.layoutOptions },
+  };
+  return { ...configured, ...Object.fromEntries(said), ...layoutOptions, retention };
 }
 
 /** @throws STORE_DATABASE_EXISTS, STORE_DATABASE_INVALID, STORE_LIMIT_REACHED. */

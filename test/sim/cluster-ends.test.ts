@@ -1,6 +1,8 @@
 // `sessions end` by backlog: a session is ended for what is certain, whichever node is asked.
 
 import { afterEach, expect, onTestFinished, test, vi } from "vitest";
+import { Dispatch } from "../../src/session/dispatch.ts";
+import { sessionErrors } from "../../src/session/errors.ts";
 import { TableEntry } from "../../src/session/inspect/entry.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
@@ -85,4 +87,37 @@ test("nor one that is away for a guess", async () => {
   await publish();
   await clock.advance(100);
   expect(await isEnded(c, true, false)).toBe(true);
+});
+
+test("nor one at the asked node whose reader is behind with nothing to read", async () => {
+  const { clock, a } = await start("t");
+  await clock.advance(2_000);
+  const isAtTail = vi.spyOn(Dispatch.prototype, "isAtTail", "get").mockReturnValue(false);
+  onTestFinished(() => isAtTail.mockRestore());
+  const { inspector } = a.parts!.broker!.sessions;
+  const listed = await clock.complete(inspector.list({ backlog: true }, { countMax: 1 }));
+  expect(listed.sessions).toHaveLength(1);
+  expect(await isEnded(a, true)).toBe(false);
+});
+
+test("nor for the age of a retained message that it was just sent", async () => {
+  const { clock, a, c, s, publish } = await start("t");
+  const q = await SimClient.connect(a, "q");
+  await q.ask({ ...publishPacket("old", "m", 1), retain: true }, "puback");
+  await clock.advance(10_000);
+  s.isMute = true;
+  await s.ask(subscribePacket("old", 1), "suback");
+  await publish();
+  await clock.advance(2_000);
+  expect(await isEnded(c, true)).toBe(false);
+});
+
+test("one whose backlog cannot be read is spared, and fails nobody else", async () => {
+  const { clock, a, s, publish } = await start("t");
+  s.drop();
+  await clock.advance(1_000);
+  await publish();
+  const damage = sessionErrors.recordCorrupt({ record: "cursor", reason: "damaged" });
+  vi.spyOn(a.parts!.broker!.sessions.inspector, "peek").mockRejectedValueOnce(damage);
+  expect([await isEnded(a, true), await isEnded(a, true)]).toEqual([false, true]);
 });

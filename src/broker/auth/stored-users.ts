@@ -32,7 +32,7 @@ export class StoredUsers implements Users {
   }
 
   /**
-   * A record that cannot be read later is told to `unread`; whom it names is not let in.
+   * A record that cannot be read later is told to `unread`; whom it names is unknown here.
    * @throws BROKER_USERS_INVALID when one cannot be read now: a lost denial would let somebody in.
    */
   async load(unread: (error: unknown) => void): Promise<void> {

@@ -197,10 +197,12 @@ async function change(input: AskInput, operation: Change, verb: string): Promise
     ...(input.options.isOn("allSessions") ? { all: true as const } : {}),
     dryRun,
   };
+  // A backlog is looked into before a session is ended for it, which may take seconds for each.
+  const limit = body.backlog === undefined ? 1000 : 250;
   const clientIds: string[] = [];
   let after: string | undefined;
   do {
-    const page = after === undefined ? { limit: 1000 } : { limit: 1000, after };
+    const page = after === undefined ? { limit } : { limit, after };
     const changed = await input.admin[operation]({ body: { ...body, ...page } });
     clientIds.push(...changed.clientIds);
     after = changed.next;

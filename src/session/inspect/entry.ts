@@ -3,6 +3,7 @@
 // An entry is made for who asks, and may be kept: it always shows how its client stands now, and
 // never another client that has got its row.
 
+import { isCodedError } from "../../base/index.ts";
 import type { FilterRow, Positions, ShardNumber, Store } from "../../store/index.ts";
 import type { BacklogPage, SessionQuery } from "../api.ts";
 import type { Owner } from "../core/records.ts";
@@ -105,9 +106,14 @@ export async function isBacklogCertain(
     return inFlight === 0 && !isMember;
   }
   const isElsewhere = entry.elsewhere !== undefined;
-  if (entry.connected !== undefined || (!isElsewhere && inFlight)) return true;
-  const first = (await peek())?.messages[0];
-  return first !== undefined && (!isElsewhere || first.message.timeUs < nowUs - trailsUs);
+  if (!isElsewhere && inFlight) return true;
+  const page = await peek().catch((error: unknown) => {
+    if (!isCodedError(error) || error.kind !== "corrupt") throw error;
+  });
+  const first = page?.messages[0];
+  if (first === undefined || !isElsewhere) return first !== undefined;
+  // A retained message is as old as its publication, though it was sent just now.
+  return first.message.timeUs < nowUs - trailsUs && !(first.inFlight && first.message.retain);
 }
 
 /** Where something may wait for a session that was not sent yet: how far it has read there. */

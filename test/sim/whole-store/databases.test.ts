@@ -283,6 +283,18 @@ describe("changes at run time and the next start", () => {
     expect((await m.boot()).store.operator.databases().at(-1)).toMatchObject(wanted);
   });
 
+  test("so with each key of its layout options", async () => {
+    const m = machine({ databases: [{ name: "metrics", layoutOptions: { streamsMax: 1_024 } }] });
+    const { operator } = (await m.boot()).store;
+    await m.clock.complete(operator.dropDatabase("metrics"));
+    const making = operator.createDatabase({
+      name: "metrics",
+      layoutOptions: { patterns: ["a/+"] },
+    });
+    const layoutOptions = { streamsMax: 1_024, patterns: ["a/+"] };
+    expect(await m.clock.complete(making)).toMatchObject({ layoutOptions });
+  });
+
   test("what a call has given a database is not taken back by defaults of the settings", async () => {
     const m = machine();
     const { operator } = (await m.boot()).store;

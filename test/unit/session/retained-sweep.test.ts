@@ -135,3 +135,13 @@ test("a pass does not pause for rows that were put since it began", async () => 
   expect(timesMs.length).toBeGreaterThan(3);
   expect(timesMs.at(-1)! - timesMs[1]!).toBeLessThan(500);
 });
+
+test("what one write deletes fits the smallest log entry, however long the topics", async () => {
+  const world = await World.start();
+  for (let n = 0; n < 400; n++) await retain(world, `${"long".repeat(2_000)}/${n}`, 1);
+  const writes = world.store.stateShards.map((shard) => vi.spyOn(shard, "write"));
+  await world.advance(roundMs);
+  expect(topicsOf(world)).toEqual([]);
+  const counts = writes.flatMap(({ mock }) => mock.calls.map(([each]) => each.length));
+  expect(Math.max(...counts) * 3 * 8_000).toBeLessThan(1024 * 1024);
+});
