@@ -103,10 +103,11 @@ test("nor one at the asked node whose reader is behind with nothing to read", as
 test("nor for the age of a retained message that it was just sent", async () => {
   const { clock, a, c, s, publish } = await start("t");
   const q = await SimClient.connect(a, "q");
-  await q.ask({ ...publishPacket("old", "m", 1), retain: true }, "puback");
+  await q.ask(publishPacket("old", "m", 1, { retain: true }), "puback");
   await clock.advance(10_000);
   s.isMute = true;
   await s.ask(subscribePacket("old", 1), "suback");
+  await clock.advance(500);
   await publish();
   await clock.advance(2_000);
   expect(await isEnded(c, true)).toBe(false);
