@@ -465,7 +465,10 @@ export class ReplicasRun {
           }
         } catch (error) {
           const mayTryAgain = isCodedError(error) && ["retry", "conflict"].includes(error.kind);
-          if (!mayTryAgain && !isCodedError(error, "STORE_VOLUME_LOW")) throw error;
+          const isFull = ["STORE_VOLUME_LOW", "STORE_DISK_FULL"].some((code) =>
+            isCodedError(error, code),
+          );
+          if (!mayTryAgain && !isFull) throw error;
         }
       }
       await this.#pause(this.#random.between(2, 20));

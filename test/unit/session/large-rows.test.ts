@@ -29,5 +29,7 @@ test.each(Object.keys(walks))("%s reads all large rows, a MiB at a time", async 
   await walks[name]!(world, shard);
   const pages = mock.settledResults.filter((_, at) => mock.calls[at]![0] === "retained/");
   const counts = pages.map(({ value }) => (Array.isArray(value) ? value : value.entries).length);
-  expect([Math.max(...counts), counts.reduce((sum, count) => sum + count)]).toEqual([2, 7]);
+  // The pages of the sweep end at a quarter of that.
+  const most = name === "the sweep" ? 1 : 2;
+  expect([Math.max(...counts), counts.reduce((sum, count) => sum + count)]).toEqual([most, 7]);
 });
