@@ -3,7 +3,7 @@
 //
 // Memory follows the rows as they are applied, whichever node has written them, and nothing else: so
 // all nodes end with the same. A change is told to whoever has to look again at those who are in. A
-// record that comes behind the start and cannot be read lets nobody in.
+// record that comes behind the start and cannot be read counts as none.
 
 import { isCodedError } from "../../base/index.ts";
 import { followRows, type MapShard } from "../../store/index.ts";

@@ -76,14 +76,20 @@ describe("retention", () => {
     expect(reader.values.length).toBeLessThanOrEqual(11);
   });
 
-  test("by bytes drops the oldest of all shards until the rest fits", async () => {
-    const bytes = 200_000;
+  /** Messages of 1,000 bytes into two shards that keep so many bytes, twenty between two pauses. */
+  async function overfill(bytes: number, count: number, pauseMs: number) {
     const m = machine({ shards: 2, generationBytesMax: 20_000, retention: { ageMs: 0, bytes } });
     const { store } = await m.boot();
-    for (let n = 0; n < 1_000; n++) {
+    for (let n = 0; n < count; n++) {
       void append(store, appendRequest("a", "x".repeat(1_000), { publisher: `p${n % 16}` }));
-      if (n % 20 === 0) await m.clock.advance(300);
+      if (n % 20 === 0) await m.clock.advance(pauseMs);
     }
+    return { m, store };
+  }
+
+  test("by bytes drops the oldest of all shards until the rest fits", async () => {
+    const bytes = 200_000;
+    const { m, store } = await overfill(bytes, 1_000, 300);
     await m.clock.advance(60_000);
     let logical = 0;
     for (const shard of store.logShards) {
@@ -95,12 +101,7 @@ describe("retention", () => {
 
   test("by bytes keeps up with many generations a second", async () => {
     const bytes = 200_000;
-    const m = machine({ shards: 2, generationBytesMax: 20_000, retention: { ageMs: 0, bytes } });
-    const { store } = await m.boot();
-    for (let n = 0; n < 2_000; n++) {
-      void append(store, appendRequest("a", "x".repeat(1_000), { publisher: `p${n % 16}` }));
-      if (n % 20 === 0) await m.clock.advance(100);
-    }
+    const { m, store } = await overfill(bytes, 2_000, 100);
     await m.clock.advance(2_500);
     const kept = store.logShards.map((shard) => store.operator.generations(shard));
     const logical = kept.flat().reduce((sum, { logicalBytes }) => sum + logicalBytes, 0);
