@@ -67,6 +67,7 @@ const brokerLabels: Labels = {
   deliveriesExpired: unsent("expired"),
   deliveriesTooLarge: unsent("too_large"),
   deliveriesFull: unsent("buffer_full"),
+  deliveriesUnconfirmed: unsent("rules_unconfirmed"),
   deliveriesPaced: unsent("device_pace"),
   deliveriesTooLargeForDevice: unsent("device_size"),
   connectionsFull: refused("connections_max"),

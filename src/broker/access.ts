@@ -25,6 +25,8 @@ export interface AccessPort {
    * Default: as `publish`.
    */
   authorizeWill?(client: Client, topic: string): boolean;
+  /** Another node may have changed the rules: nothing that is owed is judged by them now. */
+  readonly mayBeStale?: boolean;
 }
 
 /** Everybody may do everything outside the closed prefixes. */
@@ -62,6 +64,10 @@ export class Rights {
     this.#access = access;
     this.#closed = new Set(closedPrefixes);
     this.#readable = new Set(readablePrefixes);
+  }
+
+  get mayBeStale(): boolean {
+    return this.#access.mayBeStale === true;
   }
 
   /** Whether it is one of the broker's own topics. */

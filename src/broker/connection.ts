@@ -428,7 +428,10 @@ export class ClientConnection
       this.#accepted?.publishes.publish(publish, token);
       return;
     }
-    if (!this.#accepted?.queue.ackRepeat(publish, token)) this.answers.denied(token, topic);
+    if (this.#accepted?.queue.ackRepeat(publish, token)) return;
+    // To a client of MQTT 3.1.1 a denial is an ack.
+    if (this.#parts.rights.mayBeStale) this.answers.undecided(token, topic);
+    else this.answers.denied(token, topic);
   }
 
   takesRuns(qos: Qos): boolean {

@@ -43,7 +43,7 @@ export const brokerErrors = defineErrors({
     code: "BROKER_RIGHTS_UNAVAILABLE",
     kind: "retry",
     message: "rights are not known now: {reason}",
-    help: "Try again when the service of authorization.http.url answers.",
+    help: "Try again when the service of authorization.http.url answers, or the node reaches a majority.",
   },
   rulesInvalid: {
     code: "BROKER_RULES_INVALID",

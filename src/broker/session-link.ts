@@ -53,6 +53,8 @@ export type LinkParts = {
 
 /** Scratch of one call. */
 const storedRun = new StoredRun();
+/** Between two looks at rules that may be stale. */
+const staleRulesMs = 500;
 
 export class ClientLink implements SessionLink {
   readonly version: 4 | 5;
@@ -78,6 +80,7 @@ export class ClientLink implements SessionLink {
   #publish(message: Ttv, delivery: Delivery): SendResult {
     const { core, output, counters } = this.#parts;
     if (core.state !== "connected") return "full";
+    if (this.#refusalAt(delivery.qos) === "waits" && this.#waitsForRules()) return "full";
     if (!this.#mayGet(message)) {
       // To the session it is as good as done, like a message that the client cannot take.
       counters.deliveriesDenied++;
@@ -114,8 +117,8 @@ export class ClientLink implements SessionLink {
   }
 
   publishRun(run: MessageRun | TtvRun, count: number, delivery: RunDelivery): boolean {
-    const { core, output, counters, device, tap, clock } = this.#parts;
-    if (device !== undefined || tap.isWatched) return false;
+    const { core, output, counters, device, tap, clock, rights } = this.#parts;
+    if (device !== undefined || tap.isWatched || rights.mayBeStale) return false;
     const frames = run.kind === "stored" ? this.#storedFrames(run, count) : this.#liveFrames(run);
     if (frames === undefined) return false;
     const sizeBytes = (frames.starts[count] as number) - frames.start;
@@ -188,7 +191,8 @@ export class ClientLink implements SessionLink {
     return this.#parts.output.isBackedUp();
   }
 
-  unfit(message: Ttv, delivery: Delivery): Unfit | undefined {
+  unfit(message: Ttv, delivery: Delivery): Unfit | "full" | undefined {
+    if (delivery.qos > 0 && this.#waitsForRules()) return "full";
     if (!this.#mayGet(message)) return "denied";
     if (this.#isTooLarge(message)) return "too_large";
     const { qos, dup, retain, packetId, subscriptionIds } = delivery;
@@ -206,6 +210,14 @@ export class ClientLink implements SessionLink {
     // Not accepted yet, so CONNACK tells it, which has other reasons.
     if (core.state === "deciding") core.refuseConnect(reason.serverUnavailable);
     else core.disconnect(reasonCode);
+  }
+
+  #waitsForRules(): boolean {
+    const { rights, counters, owner } = this.#parts;
+    if (!rights.mayBeStale) return false;
+    counters.deliveriesUnconfirmed++;
+    owner.paced(staleRulesMs);
+    return true;
   }
 
   #mayGet({ topic, form }: Ttv): boolean {

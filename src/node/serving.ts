@@ -4,7 +4,7 @@
 // Two steps, with the store's own start between them: its replay must know the filters of durable
 // sessions. Nothing listens before the second.
 
-import { type Clock, type Closer, isCodedError, sleep } from "../base/index.ts";
+import type { Closer } from "../base/index.ts";
 import { type BrokerComponents, createBroker, type References } from "../broker/index.ts";
 import type { NodeChannel } from "../cluster/index.ts";
 import {
@@ -14,13 +14,13 @@ import {
   type SessionComponents,
   type SessionNodes,
 } from "../session/index.ts";
-import type { LocalStore, MapShard } from "../store/index.ts";
+import type { LocalStore } from "../store/index.ts";
 import type { AssembleContext, Assembled, NodeParts } from "./assemble.ts";
 import { InsideFace } from "./embed/inside.ts";
 import { insideUser } from "./embed/subscription.ts";
 import { openListeners } from "./listeners.ts";
 import { brokerSettings, sessionSettings } from "./room-settings.ts";
-import { openSecurity } from "./security/security.ts";
+import { openSecurity, type SecurityMembers } from "./security/security.ts";
 import { version } from "./version.ts";
 
 /** What stands below. */
@@ -32,6 +32,7 @@ export type Place = {
   readonly sysOfNodes?: BrokerComponents["sysOfNodes"];
   readonly isStuck?: () => boolean;
   readonly references?: References;
+  readonly members?: SecurityMembers;
   /** The same as sessions speak them. */
   readonly nodes?: SessionNodes;
   readonly createAcross?: SessionComponents["createAcross"];
@@ -49,14 +50,22 @@ export type Serving = {
 export async function prepareServing(
   context: AssembleContext,
   closer: Closer,
-  { store, peers, isStuck, references, sysOfNodes, nodes, createAcross, createGroups }: Place,
+  { store, members, ...place }: Place,
 ): Promise<Serving> {
+  const { peers, isStuck, references, sysOfNodes, nodes, createAcross, createGroups } = place;
   const { settings, components } = context;
   const { clock, random, logger, network, phase } = components;
   const { exchanges = [], memoryBytes = () => 0 } = components;
   const { meta } = store;
   const isShared = nodes !== undefined;
-  const security = await openSecurity(settings, { clock, random, logger, meta, exchanges });
+  const security = await openSecurity(settings, {
+    clock,
+    random,
+    logger,
+    meta,
+    members,
+    exchanges,
+  });
   closer.defer(() => security.close());
   const hooks = phase === undefined ? {} : { phase };
   const broker = createBroker(brokerSettings(settings), {
@@ -97,7 +106,6 @@ export async function prepareServing(
   });
   return {
     begin: async () => {
-      if (isShared) await caughtUp(meta, clock);
       await security.loadDecoyKey();
       closer.own(broker);
       broker.start();
@@ -115,17 +123,3 @@ export async function prepareServing(
     },
   };
 }
-
-/** Who was locked out anywhere before does not get in here. Without a majority nobody gets in. */
-async function caughtUp(meta: MapShard, clock: Clock): Promise<void> {
-  for (;;) {
-    try {
-      return await meta.barrier();
-    } catch (error) {
-      if (!isCodedError(error) || error.kind !== "retry") throw error;
-    }
-    await sleep(clock, caughtUpRetryMs);
-  }
-}
-
-const caughtUpRetryMs = 100;

@@ -14,6 +14,8 @@ export type RuleAccessSettings = {
    * published: it was checked when it was given, and only a rule that denies it stops it then.
    */
   readonly hasLoginRights: boolean;
+  /** Where other nodes change rules too: while it is valid, all their changes are known here. */
+  readonly lease?: { readonly isValid: boolean } | undefined;
 };
 
 /** `rules` are of one version of the sets. */
@@ -31,6 +33,10 @@ export class RuleAccess implements AccessPort {
 
   constructor(settings: RuleAccessSettings) {
     this.#settings = settings;
+  }
+
+  get mayBeStale(): boolean {
+    return this.#settings.lease?.isValid === false;
   }
 
   /** `source` names what is replaced, such as `rule_file`. */

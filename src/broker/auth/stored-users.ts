@@ -24,11 +24,14 @@ export type UserExpectation = "known" | "new";
 export class StoredUsers implements Users {
   readonly #meta: MapShard;
   readonly #changed: () => void;
+  readonly #written: (() => Promise<void> | undefined) | undefined;
   readonly #users = new Map<string, { readonly hash: string; readonly sinceUs: number }>();
 
-  constructor(meta: MapShard, changed: () => void) {
+  /** `written`: what a write of this node waits for when it is committed. */
+  constructor(meta: MapShard, changed: () => void, written?: () => Promise<void> | undefined) {
     this.#meta = meta;
     this.#changed = changed;
+    this.#written = written;
   }
 
   /**
@@ -113,6 +116,7 @@ export class StoredUsers implements Users {
         if (value === undefined) tx.delete(key);
         else tx.put(key, value);
       });
+      await this.#written?.();
       return true;
     } catch (error) {
       if (isCodedError(error, "STORE_PRECONDITION_FAILED")) return false;

@@ -95,7 +95,7 @@ export class ForwardGate implements SessionLink {
   }
 
   /** Hooks are asked when it is sent. */
-  unfit(message: Ttv, delivery: Delivery): Unfit | undefined {
+  unfit(message: Ttv, delivery: Delivery): Unfit | "full" | undefined {
     return this.#parts.link.unfit(message, delivery);
   }
 

@@ -20,6 +20,7 @@ import { prepareServing, type Serving } from "../serving.ts";
 import { type ClientPlace, ClientPlaces } from "./client-places.ts";
 import { Leaving } from "./leaving.ts";
 import { NodeReports } from "./node-reports.ts";
+import { RulesLease } from "./rules-lease.ts";
 import { sessionNodes } from "./session-nodes.ts";
 import { openMember } from "./store-node.ts";
 import { sysOfNodes } from "./sys-of-nodes.ts";
@@ -41,6 +42,7 @@ async function assembleServing(context: AssembleContext, closer: Closer): Promis
   let serving: Serving | undefined;
   let routes: LiveRoutes | undefined;
   let places: ClientPlaces | undefined;
+  let lease: RulesLease | undefined;
   const prepare = async (opened: Opened): Promise<void> => {
     const references = new ClientPlaces(opened.channel, components.clock, context.settings);
     places = references;
@@ -49,11 +51,14 @@ async function assembleServing(context: AssembleContext, closer: Closer): Promis
       routes = new LiveRoutes(opened.channel, { ...of, maySendRuns });
       return routes;
     };
+    lease = leaseOf(context, opened);
+    closer.defer(() => lease?.close());
     const agreed = { ...context, components: { ...components, clock: opened.clock } };
     serving = await prepareServing(agreed, closer, {
       ...opened,
       peers,
       references,
+      members: lease,
       sysOfNodes: sysOfNodes(new NodeReports(opened)),
       nodes: sessionNodes(opened),
       createAcross: (of) => new Across(of),
@@ -65,11 +70,24 @@ async function assembleServing(context: AssembleContext, closer: Closer): Promis
   const { member, parts } = await openMember(context, closer, { prepare, clients });
   member.channel.begin();
   await othersHeard(context, member, assertPresent(routes, "the broker has made it"));
+  await assertPresent(lease, "it was prepared").begin();
   const { parts: served, ...rest } = await assertPresent(serving, "it was prepared").begin();
   const broker = assertPresent(served.broker, "it is served");
   assertPresent(places, "it was prepared").serve(broker);
   closer.own(new Leaving(context, member, broker));
   return { ...rest, parts: { ...parts, ...served }, close: () => closer.close() };
+}
+
+function leaseOf({ settings, components }: AssembleContext, opened: Opened): RulesLease {
+  const { store, channel, roster } = opened;
+  const { clock, logger } = components;
+  const members = async (): Promise<number[]> => {
+    await roster.catchUp();
+    const sites = [...roster.roster.sites.values()];
+    return sites.filter(({ state }) => state !== "left").map(({ node }) => node);
+  };
+  const usesRules = settings.authorization.sources.includes("rules");
+  return new RulesLease({ meta: store.meta, channel, members, clock, logger, usesRules });
 }
 
 /**

@@ -39,11 +39,22 @@ import { inSlices, readLines, readSecurityFile, warnWhenOpen } from "./files.ts"
 import { request } from "./http.ts";
 import type { TokenKeys } from "./keys.ts";
 
+/** The other members of a cluster, which follow the same rows. */
+export interface SecurityMembers {
+  /** No change of rules that was acknowledged anywhere is unknown here. */
+  readonly isValid: boolean;
+  /** Resolves when those that are reached have applied what is committed, or were waited for. */
+  usersChanged(): Promise<void>;
+  /** Resolves when each has applied what is committed, or is not `isValid` until it has. */
+  rulesChanged(): Promise<void>;
+}
+
 export type SecurityComponents = {
   readonly clock: Clock;
   readonly random: Random;
   readonly logger: Logger;
   readonly meta: MapShard;
+  readonly members?: SecurityMembers | undefined;
   /** More enhanced authentication methods, for embedding programs. */
   readonly exchanges?: readonly ExchangeMethod[];
 };
@@ -85,7 +96,7 @@ export class Security {
   #lastReload: Promise<void> = Promise.resolve();
 
   constructor(settings: Settings, components: SecurityComponents) {
-    const { clock, random, logger, meta } = components;
+    const { clock, random, logger, meta, members } = components;
     const { sources, http } = settings.authorization;
     this.#settings = settings;
     this.#components = components;
@@ -97,11 +108,16 @@ export class Security {
     );
     // Not within the apply, and once for all changes of a turn.
     const recheck = new PlannedTask(clock, () => this.#recheck());
-    this.users = new StoredUsers(meta, () => recheck.plan());
+    this.users = new StoredUsers(
+      meta,
+      () => recheck.plan(),
+      () => members?.usersChanged(),
+    );
     this.rules = new StoredRules(meta);
     this.certificates = new CertificateWatch(clock, logger);
     const hasLoginRights = sources.includes("login");
-    this.#ruleAccess = sources.length > 0 ? new RuleAccess({ hasLoginRights }) : undefined;
+    const lease = sources.includes("rules") ? members : undefined;
+    this.#ruleAccess = sources.length > 0 ? new RuleAccess({ hasLoginRights, lease }) : undefined;
     this.access = this.#ruleAccess ?? allowAll;
     const { ttlMs, graceMs, requestsMax, refreshesMax } = http;
     this.rightsSource = sources.includes("http")
@@ -184,8 +200,9 @@ export class Security {
   }
 
   /** Replaces the rules in the store; they hold from the next message on. */
-  replaceRules(text: string): Promise<void> {
-    return this.rules.replace(text);
+  async replaceRules(text: string): Promise<void> {
+    await this.rules.replace(text);
+    await this.#components.members?.rulesChanged();
   }
 
   termsOf(name: string): ListenerTerms {

@@ -189,7 +189,7 @@ export class SharedMember implements Member {
     const { qos, retain, identifiers } = choice;
     const delivery = { qos, dup: outgoing.dup, retain, packetId: 0, subscriptionIds: identifiers };
     const unfit = link.unfit(message, delivery);
-    if (unfit !== undefined) return unfit;
+    if (unfit !== undefined) return unfit === "full" ? "wait" : unfit;
     const outcome = outbound.dispatch(outgoing);
     this.#host.took();
     return outcome;
