@@ -174,6 +174,7 @@ export function paperNode() {
   const has = (clientId: string): boolean => all.some((each) => each.clientId === clientId);
   const changed = async ({ clientIdPrefix = "b" }: { readonly clientIdPrefix?: string }) => ({
     clientIds: [clientIdPrefix],
+    spared: [],
     next: undefined,
   });
   const sessions: SessionInspector = {

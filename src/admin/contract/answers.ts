@@ -141,6 +141,9 @@ export const waitingStreams = v.object({
 
 export const sessionsChanged = v.object({
   clientIds: v.array(text),
+  spared: v.optional(
+    v.pipe(v.array(text), v.description("found, but they match no more, or not for certain")),
+  ),
   next: v.optional(text),
   dryRun: flag,
 });

@@ -147,5 +147,6 @@ async function changeSessions(
     throw missing("durable session of client", clientId);
   }
   const changed = await sessions[change](query, { ...pageRequest({ after, limit }), dryRun });
-  return given({ clientIds: [...changed.clientIds], next: changed.next, dryRun });
+  const spared = changed.spared.length > 0 ? [...changed.spared] : undefined;
+  return given({ clientIds: [...changed.clientIds], spared, next: changed.next, dryRun });
 }

@@ -200,20 +200,27 @@ async function change(input: AskInput, operation: Change, verb: string): Promise
   // A backlog is looked into before a session is ended for it, which may take seconds for each.
   const limit = body.backlog === undefined ? 1000 : 250;
   const clientIds: string[] = [];
+  const spared: string[] = [];
   let after: string | undefined;
   do {
     const page = after === undefined ? { limit } : { limit, after };
     const changed = await input.admin[operation]({ body: { ...body, ...page } });
     clientIds.push(...changed.clientIds);
+    spared.push(...(changed.spared ?? []));
     after = changed.next;
   } while (after !== undefined);
   const did = dryRun ? `would be ${verb}; do it with --yes` : `${verb}`;
-  const sum = `${grouped(clientIds.length)} ${clientIds.length === 1 ? "session" : "sessions"} ${did}\n`;
-  const names = clientIds
-    .slice(0, 20)
-    .map((id) => `  ${printable(id)}\n`)
-    .join("");
-  return { value: { clientIds, dryRun }, table: () => `${names}${sum}` };
+  const ofChanged = summary(clientIds, did);
+  if (spared.length === 0) return { value: { clientIds, dryRun }, table: () => ofChanged };
+  const ofSpared = summary(spared, "spared: no match any more, or not for certain");
+  return { value: { clientIds, spared, dryRun }, table: () => ofChanged + ofSpared };
+}
+
+/** The first of them by name, then how many there are. */
+function summary(clientIds: readonly string[], fate: string): string {
+  const names = clientIds.slice(0, 20).map((id) => `  ${printable(id)}\n`);
+  const count = `${grouped(clientIds.length)} ${clientIds.length === 1 ? "session" : "sessions"}`;
+  return `${names.join("")}${count} ${fate}\n`;
 }
 
 const purge = askCommand({

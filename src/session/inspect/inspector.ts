@@ -415,7 +415,8 @@ export class Inspector implements SessionInspector {
     }
     await lanes.idle();
     if (failure !== undefined) throw failure;
-    return { clientIds: clientIds.filter((clientId) => !spared.has(clientId)), next };
+    const changed = clientIds.filter((clientId) => !spared.has(clientId));
+    return { clientIds: changed, spared: [...spared].sort(), next };
   }
 
   /** A session that has stopped takes no orders: it is soon a stored one, or another connection's. */

@@ -540,7 +540,7 @@ describe("changing sessions", () => {
 
     test("spares it, and says so, where it was for those that are away", async () => {
       const { s, answer } = await coming((all) => all.end({ state: "offline" }, everything));
-      expect([answer.clientIds, s.connected]).toEqual([[], true]);
+      expect([answer.clientIds, answer.spared, s.connected]).toEqual([[], ["s"], true]);
     });
   });
 
