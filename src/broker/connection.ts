@@ -412,7 +412,7 @@ export class ClientConnection
   }
 
   onPublish(publish: InboundPublish, token: AckToken): void {
-    const { counters, path } = this.#parts;
+    const { counters, path, rights } = this.#parts;
     const { qos, topic } = publish;
     this.#published++;
     this.#reading.spendPublish(publish);
@@ -430,7 +430,7 @@ export class ClientConnection
     }
     if (this.#accepted?.queue.ackRepeat(publish, token)) return;
     // To a client of MQTT 3.1.1 a denial is an ack.
-    if (this.#parts.rights.mayBeStale) this.answers.undecided(token, topic);
+    if (rights.mayBeStale && !rights.isClosed(topic)) this.answers.undecided(token, topic);
     else this.answers.denied(token, topic);
   }
 

@@ -62,7 +62,7 @@ export function createBrokerCounters() {
     deliveriesExpired: "messages not sent because they expired behind a flush, a node or a hook",
     deliveriesTooLarge: "messages not sent because of the client's Maximum Packet Size",
     deliveriesTooLargeForDevice: "messages not sent because of a device profile's size",
-    deliveriesUnconfirmed: "messages not taken because a member could not confirm its rules",
+    deliveriesUnconfirmed: "times that a message was not taken because the rules may be stale",
     deliveriesPaced: "messages not taken because of a device profile's pace",
     deliveriesFull: "messages not taken because a client's outbound buffer was full",
     outboundCallsLapsed: "times that room was kept for a client whose message was not read in time",

@@ -382,7 +382,8 @@ export class PublishPath implements WillPublisher {
     }
     const client = await rights.clientOf({ clientId, user });
     if (client === undefined || !rights.mayWill(client, topic)) {
-      if (rights.mayBeStale) throw brokerErrors.rightsUnavailable({ reason: "rules may be stale" });
+      if (client !== undefined && rights.mayBeStale)
+        throw brokerErrors.rightsUnavailable({ reason: "rules may be stale" });
       counters.willsDenied++;
       log.warn("broker.will_denied", { clientId, topic });
       throw brokerErrors.publishDenied({ clientId, topic: JSON.stringify(topic) });

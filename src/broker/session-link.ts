@@ -53,7 +53,7 @@ export type LinkParts = {
 
 /** Scratch of one call. */
 const storedRun = new StoredRun();
-/** Between two looks at rules that may be stale. */
+/** Between two looks at rules that may be stale: every session that waits takes them. */
 const staleRulesMs = 500;
 
 export class ClientLink implements SessionLink {
@@ -80,7 +80,7 @@ export class ClientLink implements SessionLink {
   #publish(message: Ttv, delivery: Delivery): SendResult {
     const { core, output, counters } = this.#parts;
     if (core.state !== "connected") return "full";
-    if (this.#refusalAt(delivery.qos) === "waits" && this.#waitsForRules()) return "full";
+    if (this.#refusalAt(delivery.qos) === "waits" && this.awaitsRules()) return "full";
     if (!this.#mayGet(message)) {
       // To the session it is as good as done, like a message that the client cannot take.
       counters.deliveriesDenied++;
@@ -191,8 +191,15 @@ export class ClientLink implements SessionLink {
     return this.#parts.output.isBackedUp();
   }
 
-  unfit(message: Ttv, delivery: Delivery): Unfit | "full" | undefined {
-    if (delivery.qos > 0 && this.#waitsForRules()) return "full";
+  awaitsRules(): boolean {
+    const { rights, counters, owner } = this.#parts;
+    if (!rights.mayBeStale) return false;
+    counters.deliveriesUnconfirmed++;
+    owner.paced(staleRulesMs);
+    return true;
+  }
+
+  unfit(message: Ttv, delivery: Delivery): Unfit | undefined {
     if (!this.#mayGet(message)) return "denied";
     if (this.#isTooLarge(message)) return "too_large";
     const { qos, dup, retain, packetId, subscriptionIds } = delivery;
@@ -210,14 +217,6 @@ export class ClientLink implements SessionLink {
     // Not accepted yet, so CONNACK tells it, which has other reasons.
     if (core.state === "deciding") core.refuseConnect(reason.serverUnavailable);
     else core.disconnect(reasonCode);
-  }
-
-  #waitsForRules(): boolean {
-    const { rights, counters, owner } = this.#parts;
-    if (!rights.mayBeStale) return false;
-    counters.deliveriesUnconfirmed++;
-    owner.paced(staleRulesMs);
-    return true;
   }
 
   #mayGet({ topic, form }: Ttv): boolean {

@@ -5,7 +5,12 @@
 // sessions. Nothing listens before the second.
 
 import type { Closer } from "../base/index.ts";
-import { type BrokerComponents, createBroker, type References } from "../broker/index.ts";
+import {
+  type BrokerComponents,
+  createBroker,
+  type References,
+  type StoredRules,
+} from "../broker/index.ts";
 import type { NodeChannel } from "../cluster/index.ts";
 import {
   consumedFloors,
@@ -40,6 +45,7 @@ export type Place = {
 };
 
 export type Serving = {
+  readonly rules: StoredRules;
   /** After the store has started. The closer owns what it opens. */
   begin(): Promise<
     Pick<Assembled, "listeners" | "security"> & { parts: Pick<NodeParts, "broker" | "inside"> }
@@ -105,6 +111,7 @@ export async function prepareServing(
     return consumedFloors(store, broker.sessions, look);
   });
   return {
+    rules: security.rules,
     begin: async () => {
       await security.loadDecoyKey();
       closer.own(broker);

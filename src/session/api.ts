@@ -80,11 +80,10 @@ export interface SessionLink {
   askRoom?(sizeBytes: number): boolean;
   /** So much waits for its network that more should not join it: `Session.drained` follows. */
   isBackedUp?(): boolean;
-  /**
-   * What `publish` would say, if it is one of these. Shared groups then ask another member.
-   * `full`: that cannot be told now; `Session.drained` follows.
-   */
-  unfit(message: Ttv, delivery: Delivery): Unfit | "full" | undefined;
+  /** Rules may be stale, and must not judge a stored message: `Session.drained` follows. */
+  awaitsRules?(): boolean;
+  /** What `publish` would say, if it is one of these. Shared groups then ask another member. */
+  unfit(message: Ttv, delivery: Delivery): Unfit | undefined;
   pubrel(packetId: number, reasonCode: number): void;
   /**
    * So many messages, at most, were gone before the session got to them: retention, a quota, an

@@ -2,7 +2,7 @@
 
 import { afterEach, expect, test, vi } from "vitest";
 import { SeededRandom } from "../../src/base/index.ts";
-import { hashPassword } from "../../src/broker/index.ts";
+import { type Hooks, hashPassword } from "../../src/broker/index.ts";
 import { leaseMs } from "../../src/node/cluster/rules-lease.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
@@ -20,8 +20,9 @@ const eventsOf = ({ events }: MqttMachine) =>
   events.map(({ event }) => event).filter((event) => event.startsWith("cluster.rules_"));
 
 /** `c` does not lead `meta`. */
-async function start(rules: string) {
+async function start(rules: string, hooks: readonly Hooks[] = []) {
   cluster = new MqttCluster("rules behind", { authorization: { sources: ["rules"] } });
+  for (const machine of cluster.machines) machine.hooks = hooks;
   await cluster.start();
   const { clock, machines } = cluster;
   const [a, b, c] = machines as [MqttMachine, MqttMachine, MqttMachine];
@@ -59,21 +60,24 @@ test.each([
   expect(eventsOf(c)).toEqual(["cluster.rules_unconfirmed", "cluster.rules_confirmed"]);
 });
 
-test("so does a member in memory of a group that is stored", async () => {
-  const { clock, a, c, replace } = await start(closedTo("s"));
-  const away = await SimClient.connect(a, "away");
-  await away.ask(subscribePacket("$share/g/t/#", 1), "suback");
-  away.drop();
-  const s = await SimClient.connect(c, "s", clean);
-  await s.ask(subscribePacket("$share/g/t/#", 1), "suback");
-  const catchUp = lag(c);
-  await replace(open);
-  await (await SimClient.connect(a, "p")).ask(publishPacket("t/x", "granted", 1), "puback");
-  await clock.advance(10_000);
-  catchUp();
-  await clock.advance(5_000);
-  expect(s.payloads("t/x")).toEqual(["granted"]);
-});
+test.each([0, 1] as const)(
+  "so does a member in memory of a stored group, at QoS %i",
+  async (qos) => {
+    const { clock, a, c, replace } = await start(closedTo("s"));
+    const away = await SimClient.connect(a, "away");
+    await away.ask(subscribePacket("$share/g/t/#", 1), "suback");
+    away.drop();
+    const s = await SimClient.connect(c, "s", clean);
+    await s.ask(subscribePacket("$share/g/t/#", qos), "suback");
+    const catchUp = lag(c);
+    await replace(open);
+    await (await SimClient.connect(a, "p")).ask(publishPacket("t/x", "granted", 1), "puback");
+    await clock.advance(10_000);
+    catchUp();
+    await clock.advance(5_000);
+    expect(s.payloads("t/x")).toEqual(["granted"]);
+  },
+);
 
 test.each([1, 50])("of %i messages a durable session gets none that was revoked", async (count) => {
   const { clock, a, c, replace } = await start(open);
@@ -100,6 +104,8 @@ test("a publisher is not denied by rules that may be stale, which an older clien
   const catchUp = lag(c);
   await replace(open);
   expect(await answer()).toMatchObject({ reasonCode: 0x83 });
+  const closed = await p.ask(publishPacket("$SYS/x", "m", 1), "puback");
+  expect(closed).toMatchObject({ reasonCode: 0x87 });
   catchUp();
   await clock.advance(2_000);
   expect(await answer()).toMatchObject({ reasonCode: 0x10 });
@@ -130,6 +136,52 @@ test("what is promised to nobody goes on without a majority", async () => {
   s.say(publishPacket("t/x", "live", 0));
   await clock.advance(100);
   expect([s.payloads("t/x"), durable.payloads("t/x")]).toEqual([["live"], ["live"]]);
+});
+
+test("a group that is not stored does not wait, since it could not keep what comes", async () => {
+  const { clock, a, c, replace } = await start(open);
+  const s = await SimClient.connect(c, "s", clean);
+  await s.ask(subscribePacket("$share/g/t/#", 1), "suback");
+  lag(c);
+  await replace(closedTo("another"));
+  await (await SimClient.connect(a, "p")).ask(publishPacket("t/x", "live", 1), "puback");
+  await clock.advance(100);
+  expect(s.payloads("t/x")).toEqual(["live"]);
+});
+
+test("what waits does not keep QoS 0 from a client behind a hook", async () => {
+  const { clock, a, c, replace } = await start(open, [{ authorizeForward: async () => true }]);
+  const s = await SimClient.connect(c, "s");
+  await s.ask(subscribePacket("t/#", 1), "suback");
+  const p = await SimClient.connect(a, "p");
+  lag(c);
+  await replace(closedTo("another"));
+  await p.ask(publishPacket("t/x", "waits", 1), "puback");
+  await clock.advance(1_000);
+  p.say(publishPacket("t/x", "live", 0));
+  await clock.advance(100);
+  expect(s.payloads("t/x")).toEqual(["live"]);
+});
+
+test("a member that cannot catch up goes on while its rules are the latest", async () => {
+  const { clock, a, c } = await start(open);
+  const s = await SimClient.connect(c, "s");
+  await s.ask(subscribePacket("t/#", 1), "suback");
+  lag(c);
+  await clock.complete(a.node!.security.users.put("mia", hash, 1));
+  await clock.advance(4 * leaseMs);
+  await (await SimClient.connect(a, "p")).ask(publishPacket("t/x", "m", 1), "puback");
+  await clock.advance(100);
+  expect([s.payloads("t/x"), eventsOf(c)]).toEqual([["m"], []]);
+});
+
+test("but not where they were changed and changed back: it has yet to apply those between", async () => {
+  const { clock, c, replace } = await start(open);
+  lag(c);
+  await replace(closedTo("s"));
+  await replace(open);
+  await clock.advance(leaseMs);
+  expect(eventsOf(c)).toEqual(["cluster.rules_unconfirmed"]);
 });
 
 test("a change is acknowledged when every member has it, and no later", async () => {

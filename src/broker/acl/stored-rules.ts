@@ -28,6 +28,12 @@ export class StoredRules {
     return this.#set;
   }
 
+  /** Commit time of the rules in force, 0 for none; undefined while the row has others. */
+  async revision(): Promise<number | undefined> {
+    const row = await this.#meta.get(key);
+    return (row?.value.toString("utf8") ?? "") === this.#text ? (row?.timeUs ?? 0) : undefined;
+  }
+
   /**
    * From then on `changed` is told of other rules. What cannot be read later leaves them as they are,
    * and is told to `kept`.

@@ -65,6 +65,8 @@ export class ForwardGate implements SessionLink {
   }
 
   publish(message: Ttv, delivery: Delivery): SendResult {
+    // Taken, it would stand in the way of QoS 0.
+    if (delivery.qos > 0 && this.#parts.isDurable() && this.awaitsRules()) return "full";
     if (this.#waiting.length === 0) {
       const decided = this.#ask(message);
       if (!(decided instanceof Promise) && !this.#staysOwed(decided, delivery)) {
@@ -94,8 +96,12 @@ export class ForwardGate implements SessionLink {
     return true;
   }
 
+  awaitsRules(): boolean {
+    return this.#parts.link.awaitsRules?.() === true;
+  }
+
   /** Hooks are asked when it is sent. */
-  unfit(message: Ttv, delivery: Delivery): Unfit | "full" | undefined {
+  unfit(message: Ttv, delivery: Delivery): Unfit | undefined {
     return this.#parts.link.unfit(message, delivery);
   }
 

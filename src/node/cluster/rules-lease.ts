@@ -1,8 +1,8 @@
 // How a change of users or rules comes to hold at every member (docs/decisions/185-lease-on-rules.md).
 //
 // They are rows of `meta`, and messages are in other shards: a member may apply those first. So it
-// trusts its rules only for a while from the beginning of a barrier of `meta`, and whoever changes them
-// waits until each other member has the change, or has had time to lose that trust.
+// trusts its rules only for a while from a moment at which they were the latest, and whoever changes
+// them waits until each other member has the change, or has had time to lose that trust.
 // Keeps: while `isValid`, every change of rules that was acknowledged anywhere is in force here.
 // Rests on clocks whose rates differ by less than a tenth, and that run while a process is stopped.
 
@@ -23,51 +23,60 @@ export type RulesLeaseParts = {
   readonly channel: Pick<NodeChannel, "node" | "peers" | "ask" | "handle">;
   /** All that may serve clients, by a roster that has what was committed before the call. */
   readonly members: () => Promise<readonly number[]>;
+  /** As `StoredRules.revision`. */
+  readonly revision: () => Promise<number | undefined>;
   readonly clock: Clock;
   readonly logger: Logger;
   /** Stored rules are asked here: else there is nothing to renew. */
   readonly usesRules: boolean;
 };
 
+/** Answered behind a barrier, with the revision of the rules in digits. */
 const catchUpWord = "security.catch-up";
 const nothing = new Uint8Array();
-/** Outlasts an election, so that one stops no deliveries. */
+/** Deliveries go on through an election, which takes 2 to 4 s. */
 export const leaseMs = 5_000;
+/** A lease as the fastest clock may measure that of the slowest. */
 const outlastedMs = 1.1 * leaseMs;
-const [renewMs, retryMs] = [1_000, 100];
+/** What the longest election leaves of a lease. */
+const renewMs = 1_000;
+/** Pause at a start where no majority has answered. */
+const retryMs = 100;
 
 export class RulesLease implements SecurityMembers {
   readonly #parts: RulesLeaseParts;
-  #untilMs = Number.NEGATIVE_INFINITY;
-  #isClosed = false;
+  /** The rules in force were the latest then, or later. */
+  #latestMs = Number.NEGATIVE_INFINITY;
   #cancel: Cancel | undefined;
   #hadLapsed = false;
 
   constructor(parts: RulesLeaseParts) {
     this.#parts = parts;
-    parts.channel.handle(catchUpWord, () => this.#renew().then(() => nothing));
+    parts.channel.handle(catchUpWord, async () => {
+      await this.#catchUp();
+      return Buffer.from(String((await parts.revision()) ?? ""));
+    });
   }
 
   get isValid(): boolean {
-    return this.#parts.clock.elapsedMs() < this.#untilMs;
+    return this.#parts.clock.elapsedMs() < this.#latestMs + leaseMs;
   }
 
   /** Who was locked out anywhere before does not get in here. Without a majority nobody gets in. */
   async begin(): Promise<void> {
     for (;;) {
       try {
-        await this.#renew();
+        await this.#catchUp();
         break;
       } catch (error) {
         if (!isCodedError(error) || error.kind !== "retry") throw error;
       }
       await sleep(this.#parts.clock, retryMs);
     }
-    if (this.#parts.usesRules) this.#plan();
+    if (this.#parts.usesRules) this.#cancel = this.#parts.clock.schedule(0, this.#renew);
   }
 
   close(): void {
-    this.#isClosed = true;
     this.#cancel?.();
   }
 
@@ -85,35 +94,35 @@ export class RulesLease implements SecurityMembers {
     await settlesWithin(clock, outlastedMs, confirmed);
   }
 
-  #ask(node: number): Promise<unknown> {
-    return this.#parts.channel.ask(node, catchUpWord, nothing, outlastedMs);
-  }
-
-  async #renew(): Promise<void> {
-    const sinceMs = this.#parts.clock.elapsedMs();
-    await this.#parts.meta.barrier();
-    this.#untilMs = Math.max(this.#untilMs, sinceMs + leaseMs);
-  }
-
-  #plan(): void {
-    if (this.#isClosed) return;
-    const { clock } = this.#parts;
-    const dueMs = this.#untilMs - leaseMs + renewMs;
-    this.#cancel = clock.schedule(Math.max(retryMs, dueMs - clock.elapsedMs()), () => {
-      this.#renew().then(
-        () => this.#tried(undefined),
-        (error: unknown) => this.#tried(error),
-      );
-    });
-  }
-
-  #tried(error: unknown): void {
-    if (this.#isClosed) return;
-    const { logger } = this.#parts;
+  /** Attempts overlap. Those that fail show as a lapse. */
+  readonly #renew = (): void => {
+    const { clock, channel, logger } = this.#parts;
     const hasLapsed = !this.isValid;
-    if (hasLapsed && !this.#hadLapsed) logger.warn("cluster.rules_unconfirmed", { error });
+    if (hasLapsed && !this.#hadLapsed) logger.warn("cluster.rules_unconfirmed");
     if (this.#hadLapsed && !hasLapsed) logger.info("cluster.rules_confirmed");
     this.#hadLapsed = hasLapsed;
-    this.#plan();
+    const isLate = clock.elapsedMs() - this.#latestMs > 1.5 * renewMs;
+    const witnesses = isLate ? channel.peers() : [];
+    void Promise.allSettled([this.#catchUp(), ...witnesses.map((node) => this.#compare(node))]);
+    this.#cancel = clock.schedule(renewMs, this.#renew);
+  };
+
+  async #catchUp(): Promise<void> {
+    const sinceMs = this.#parts.clock.elapsedMs();
+    await this.#parts.meta.barrier();
+    this.#latestMs = Math.max(this.#latestMs, sinceMs);
+  }
+
+  /** A member whose disk is full or slow cannot catch up, and mostly has the latest all the same. */
+  async #compare(node: number): Promise<void> {
+    const sinceMs = this.#parts.clock.elapsedMs();
+    const latest = Buffer.from(await this.#ask(node)).toString();
+    const own = await this.#parts.revision();
+    if (own !== undefined && String(own) === latest)
+      this.#latestMs = Math.max(this.#latestMs, sinceMs);
+  }
+
+  #ask(node: number): Promise<Uint8Array> {
+    return this.#parts.channel.ask(node, catchUpWord, nothing, outlastedMs);
   }
 }

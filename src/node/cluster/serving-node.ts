@@ -20,7 +20,7 @@ import { prepareServing, type Serving } from "../serving.ts";
 import { type ClientPlace, ClientPlaces } from "./client-places.ts";
 import { Leaving } from "./leaving.ts";
 import { NodeReports } from "./node-reports.ts";
-import { RulesLease } from "./rules-lease.ts";
+import { RulesLease, type RulesLeaseParts } from "./rules-lease.ts";
 import { sessionNodes } from "./session-nodes.ts";
 import { openMember } from "./store-node.ts";
 import { sysOfNodes } from "./sys-of-nodes.ts";
@@ -51,7 +51,7 @@ async function assembleServing(context: AssembleContext, closer: Closer): Promis
       routes = new LiveRoutes(opened.channel, { ...of, maySendRuns });
       return routes;
     };
-    lease = leaseOf(context, opened);
+    lease = leaseOf(context, opened, async () => serving?.rules.revision());
     closer.defer(() => lease?.close());
     const agreed = { ...context, components: { ...components, clock: opened.clock } };
     serving = await prepareServing(agreed, closer, {
@@ -78,7 +78,11 @@ async function assembleServing(context: AssembleContext, closer: Closer): Promis
   return { ...rest, parts: { ...parts, ...served }, close: () => closer.close() };
 }
 
-function leaseOf({ settings, components }: AssembleContext, opened: Opened): RulesLease {
+function leaseOf(
+  { settings, components }: AssembleContext,
+  opened: Opened,
+  revision: RulesLeaseParts["revision"],
+): RulesLease {
   const { store, channel, roster } = opened;
   const { clock, logger } = components;
   const members = async (): Promise<number[]> => {
@@ -87,7 +91,7 @@ function leaseOf({ settings, components }: AssembleContext, opened: Opened): Rul
     return sites.filter(({ state }) => state !== "left").map(({ node }) => node);
   };
   const usesRules = settings.authorization.sources.includes("rules");
-  return new RulesLease({ meta: store.meta, channel, members, clock, logger, usesRules });
+  return new RulesLease({ meta: store.meta, channel, members, revision, clock, logger, usesRules });
 }
 
 /**

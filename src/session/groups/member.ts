@@ -11,7 +11,7 @@ import type { SessionLink, Subscription, Unfit } from "../api.ts";
 import type { Dealt } from "../core/dealt.ts";
 import type { Outbound } from "../core/outbound.ts";
 import type { Outgoing } from "../core/outlet.ts";
-import type { InFlightRecord } from "../core/records.ts";
+import { type InFlightRecord, isStored } from "../core/records.ts";
 import type { Candidate } from "./strategy.ts";
 
 export interface Member extends Candidate {
@@ -185,11 +185,11 @@ export class SharedMember implements Member {
   #offer(outgoing: Outgoing): "taken" | "wait" | Unfit {
     const { link, outbound } = this.#host;
     const { message, choice } = outgoing;
-    if (this.#isBusy()) return "wait";
+    if (this.#isBusy() || (isStored(outgoing.source) && link.awaitsRules?.())) return "wait";
     const { qos, retain, identifiers } = choice;
     const delivery = { qos, dup: outgoing.dup, retain, packetId: 0, subscriptionIds: identifiers };
     const unfit = link.unfit(message, delivery);
-    if (unfit !== undefined) return unfit === "full" ? "wait" : unfit;
+    if (unfit !== undefined) return unfit;
     const outcome = outbound.dispatch(outgoing);
     this.#host.took();
     return outcome;
