@@ -17,7 +17,7 @@ import type { Broker, ExchangeMethod, Hooks } from "../broker/index.ts";
 import type { ClusterNode, NodeChannel } from "../cluster/index.ts";
 import type { KvDriver } from "../kv/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
-import type { AppendRequest, LocalStore } from "../store/index.ts";
+import type { Alarm, AppendRequest, LocalStore } from "../store/index.ts";
 import type { ConfigurationView } from "./admin/configuration-view.ts";
 import type { Settings } from "./config/keys.ts";
 import type { DataDir } from "./data-dir.ts";
@@ -122,6 +122,8 @@ export type NodeParts = {
   readonly inside?: InsideFace;
   /** The cluster that it is a member of. */
   readonly member?: StoreMember;
+  /** Of a member that serves MQTT. */
+  readonly rulesAlarms?: () => readonly Alarm[];
   /** Of the log's syncs. */
   readonly syncTimes: Histogram;
 };

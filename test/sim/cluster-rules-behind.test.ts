@@ -54,9 +54,11 @@ test.each([
   await replace(open);
   await p.ask(publishPacket("t/x", "granted", qos), qos === 1 ? "puback" : "pubrec");
   await clock.advance(10_000);
+  expect(c.parts?.rulesAlarms?.()).toMatchObject([{ name: "rules_unconfirmed" }]);
   catchUp();
   await clock.advance(5_000);
   expect(s.payloads("t/x")).toEqual(["granted"]);
+  expect(c.parts?.rulesAlarms?.()).toEqual([]);
   expect(eventsOf(c)).toEqual(["cluster.rules_unconfirmed", "cluster.rules_confirmed"]);
 });
 

@@ -210,17 +210,22 @@ async function change(input: AskInput, operation: Change, verb: string): Promise
     after = changed.next;
   } while (after !== undefined);
   const did = dryRun ? `would be ${verb}; do it with --yes` : `${verb}`;
-  const ofChanged = summary(clientIds, did);
+  const ofChanged = `${namesOf(clientIds)}${counted(clientIds)} ${did}\n`;
   if (spared.length === 0) return { value: { clientIds, dryRun }, table: () => ofChanged };
-  const ofSpared = summary(spared, "spared: no match any more, or not for certain");
-  return { value: { clientIds, spared, dryRun }, table: () => ofChanged + ofSpared };
+  const ofSpared = `${counted(spared)} spared, for no match any more or none for certain:\n`;
+  const table = () => `${ofChanged}\n${ofSpared}${namesOf(spared)}`;
+  return { value: { clientIds, spared, dryRun }, table };
 }
 
-/** The first of them by name, then how many there are. */
-function summary(clientIds: readonly string[], fate: string): string {
-  const names = clientIds.slice(0, 20).map((id) => `  ${printable(id)}\n`);
-  const count = `${grouped(clientIds.length)} ${clientIds.length === 1 ? "session" : "sessions"}`;
-  return `${names.join("")}${count} ${fate}\n`;
+function counted({ length }: readonly string[]): string {
+  return `${grouped(length)} ${length === 1 ? "session" : "sessions"}`;
+}
+
+function namesOf(clientIds: readonly string[]): string {
+  const names = clientIds.slice(0, 20).map(printable);
+  const more = clientIds.length - names.length;
+  if (more > 0) names.push(`and ${grouped(more)} more; all with -o json`);
+  return names.map((name) => `  ${name}\n`).join("");
 }
 
 const purge = askCommand({

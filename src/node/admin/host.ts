@@ -150,6 +150,7 @@ export class NodeView implements AdminHost, Viewed {
     return [
       ...(this.#leaders?.alarms() ?? []),
       ...(this.#clocks?.alarms() ?? []),
+      ...(ready.rulesAlarms?.() ?? []),
       ...running.operator.alarms(),
       ...certificateAlarms(ready.certificates(), nowMs),
       ...(this.#retention?.alarms() ?? []),

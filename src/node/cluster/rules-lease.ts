@@ -15,7 +15,7 @@ import {
   sleep,
 } from "../../base/index.ts";
 import type { NodeChannel } from "../../cluster/index.ts";
-import type { MapShard } from "../../store/index.ts";
+import type { Alarm, MapShard } from "../../store/index.ts";
 import type { SecurityMembers } from "../security/security.ts";
 
 export type RulesLeaseParts = {
@@ -48,7 +48,8 @@ export class RulesLease implements SecurityMembers {
   /** The rules in force were the latest then, or later. */
   #latestMs = Number.NEGATIVE_INFINITY;
   #cancel: Cancel | undefined;
-  #hadLapsed = false;
+  /** By the wall clock, once a renewal has found it so. */
+  #lapsedMs: number | undefined;
 
   constructor(parts: RulesLeaseParts) {
     this.#parts = parts;
@@ -76,6 +77,17 @@ export class RulesLease implements SecurityMembers {
     if (this.#parts.usesRules) this.#cancel = this.#parts.clock.schedule(0, this.#renew);
   }
 
+  alarms(): readonly Alarm[] {
+    const sinceMs = this.#lapsedMs;
+    if (sinceMs === undefined) return [];
+    const message = "the rules here may not be the latest: stored messages wait for their readers";
+    const help =
+      "This node reaches no leader of `meta` (`flagstone cluster status`), or cannot apply a change: " +
+      "see its disk. Meanwhile `flagstone clients evacuate` sends its clients to the others.";
+    const name = "rules_unconfirmed";
+    return [{ name, subject: "cluster", severity: "critical", sinceMs, message, help }];
+  }
+
   close(): void {
     this.#cancel?.();
   }
@@ -97,10 +109,13 @@ export class RulesLease implements SecurityMembers {
   /** Attempts overlap. Those that fail show as a lapse. */
   readonly #renew = (): void => {
     const { clock, channel, logger } = this.#parts;
-    const hasLapsed = !this.isValid;
-    if (hasLapsed && !this.#hadLapsed) logger.warn("cluster.rules_unconfirmed");
-    if (this.#hadLapsed && !hasLapsed) logger.info("cluster.rules_confirmed");
-    this.#hadLapsed = hasLapsed;
+    if (this.isValid) {
+      if (this.#lapsedMs !== undefined) logger.info("cluster.rules_confirmed");
+      this.#lapsedMs = undefined;
+    } else if (this.#lapsedMs === undefined) {
+      logger.warn("cluster.rules_unconfirmed");
+      this.#lapsedMs = Math.floor(clock.wallUs() / 1_000);
+    }
     const isLate = clock.elapsedMs() - this.#latestMs > 1.5 * renewMs;
     const witnesses = isLate ? channel.peers() : [];
     void Promise.allSettled([this.#catchUp(), ...witnesses.map((node) => this.#compare(node))]);

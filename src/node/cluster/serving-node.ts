@@ -75,7 +75,8 @@ async function assembleServing(context: AssembleContext, closer: Closer): Promis
   const broker = assertPresent(served.broker, "it is served");
   assertPresent(places, "it was prepared").serve(broker);
   closer.own(new Leaving(context, member, broker));
-  return { ...rest, parts: { ...parts, ...served }, close: () => closer.close() };
+  const rulesAlarms = () => lease?.alarms() ?? [];
+  return { ...rest, parts: { ...parts, ...served, rulesAlarms }, close: () => closer.close() };
 }
 
 function leaseOf(

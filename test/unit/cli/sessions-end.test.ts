@@ -10,10 +10,11 @@ afterEach(() => vi.unstubAllGlobals());
 
 test("it goes in small pages without a deadline, and names whom it has spared", async () => {
   const { node, clock, app, adminKey } = await adminWorld();
+  const many = Array.from({ length: 21 }, (_, n) => `c${n}`);
   const end = vi
     .spyOn(node.parts.sessions, "end")
     .mockResolvedValueOnce({ clientIds: ["a"], spared: ["b"], next: "b" })
-    .mockResolvedValueOnce({ clientIds: [], spared: ["c"], next: undefined });
+    .mockResolvedValueOnce({ clientIds: [], spared: many, next: undefined });
   const deadlines: unknown[] = [];
   vi.stubGlobal("fetch", (url: string, { signal, ...init }: RequestInit) => {
     deadlines.push(signal);
@@ -23,9 +24,12 @@ test("it goes in small pages without a deadline, and names whom it has spared", 
   });
   const io = createFakeIo({ environment: { FLAGSTONE_KEY: adminKey } });
   await runCli(["sessions", "end", "--backlog", "0", "--yes"], { ...io, clock: systemClock });
-  expect(io.stdout()).toBe(
-    "  a\n1 session ended\n  b\n  c\n2 sessions spared: no match any more, or not for certain\n",
-  );
+  expect(io.stdout().split("\n")).toEqual([
+    ...["  a", "1 session ended", ""],
+    "22 sessions spared, for no match any more or none for certain:",
+    ...["b", ...many.slice(0, 19), "and 2 more; all with -o json"].map((name) => `  ${name}`),
+    "",
+  ]);
   expect(end.mock.calls.map(([, page]) => page.countMax)).toEqual([250, 250]);
   expect(deadlines).toEqual([undefined, undefined]);
 });
