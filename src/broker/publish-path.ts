@@ -382,8 +382,9 @@ export class PublishPath implements WillPublisher {
     }
     const client = await rights.clientOf({ clientId, user });
     if (client === undefined || !rights.mayWill(client, topic)) {
-      if (client !== undefined && rights.mayBeStale)
+      if (client !== undefined && rights.mayBeStale) {
         throw brokerErrors.rightsUnavailable({ reason: "rules may be stale" });
+      }
       counters.willsDenied++;
       log.warn("broker.will_denied", { clientId, topic });
       throw brokerErrors.publishDenied({ clientId, topic: JSON.stringify(topic) });

@@ -125,7 +125,7 @@ export class RulesLease implements SecurityMembers {
   async #catchUp(): Promise<void> {
     const sinceMs = this.#parts.clock.elapsedMs();
     await this.#parts.meta.barrier();
-    this.#latestMs = Math.max(this.#latestMs, sinceMs);
+    this.#extend(sinceMs);
   }
 
   /** A member whose disk is full or slow cannot catch up, and mostly has the latest all the same. */
@@ -133,8 +133,12 @@ export class RulesLease implements SecurityMembers {
     const sinceMs = this.#parts.clock.elapsedMs();
     const latest = Buffer.from(await this.#ask(node)).toString();
     const own = await this.#parts.revision();
-    if (own !== undefined && String(own) === latest)
-      this.#latestMs = Math.max(this.#latestMs, sinceMs);
+    if (own !== undefined && String(own) === latest) this.#extend(sinceMs);
+  }
+
+  /** An earlier attempt may end behind a later one. */
+  #extend(sinceMs: number): void {
+    this.#latestMs = Math.max(this.#latestMs, sinceMs);
   }
 
   #ask(node: number): Promise<Uint8Array> {
