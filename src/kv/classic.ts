@@ -37,6 +37,7 @@ import {
   type KvTextRange,
   type KvTextVisit,
   kvErrors,
+  writeBufferBytesOn,
 } from "./kv.ts";
 import { decodeProof, levelFault, takeProof } from "./level/check.ts";
 import type { LevelEntry } from "./level/entries.ts";
@@ -64,6 +65,15 @@ function loadLevel(): Promise<Addon> {
 const batchesOutstandingMax = 2;
 /** The gate of this process. */
 export const batchGate: Gate = createGate(batchesOutstandingMax);
+
+/**
+ * An opening makes tables of the write logs before it removes them. With less room than this the stores
+ * of a process are opened one by one, so that the same room serves all.
+ */
+const crowdedBytes = 1024 * 1024 * 1024;
+const crowdedGate: Gate = createGate(1);
+/** Beside the tables: their indexes, and a new manifest. */
+const openingSpareBytes = 256 * 1024;
 
 const cursorBytes = 1024 * 1024;
 const defaultWriteBufferBytes = 4 * 1024 * 1024;
@@ -135,22 +145,21 @@ async function startLevel(
   options: KvOptions,
   disk: Disk,
 ): Promise<Level> {
-  try {
-    await checkLevel(path, options, disk);
-  } catch (error) {
-    throw levelError(path, error);
-  }
-  const level: Level = new (await loadLevel()).Level<Buffer, Buffer>(folder, {
-    keyEncoding: "buffer",
-    valueEncoding: "buffer",
-    writeBufferSize: options.writeBufferBytes ?? defaultWriteBufferBytes,
-    cacheSize: options.cacheBytes ?? defaultCacheBytes,
-  });
-  try {
-    await level.open({ passive: false });
-  } catch (error) {
-    throw levelError(path, error);
-  }
+  await guarded(path, checkLevel(path, options, disk));
+  const space = await guarded(path, disk.space(path));
+  const { writeBufferBytes = defaultWriteBufferBytes, cacheBytes = defaultCacheBytes } = options;
+  // It opens by itself in the turn in which it is made.
+  const open = async (): Promise<Level> => {
+    const made = new (await loadLevel()).Level<Buffer, Buffer>(folder, {
+      keyEncoding: "buffer",
+      valueEncoding: "buffer",
+      writeBufferSize: writeBufferBytesOn(space, writeBufferBytes),
+      cacheSize: cacheBytes,
+    });
+    await guarded(path, made.open({ passive: false }));
+    return made;
+  };
+  const level = await (space.freeBytes < crowdedBytes ? crowdedGate.run(open) : open());
   try {
     // LevelDB does not sync a manifest that it has just begun: after a power cut a store that was
     // made and written with `sync` might not open.
@@ -352,6 +361,13 @@ class ClassicKv implements Kv {
     const logs = await openLogs(this.#disk, this.path).catch(() => []); // as without descriptors
     const synced = Promise.all(logs.map(({ file }) => syncFully(file)));
     await guarded(this.path, synced).finally(() => closeLogs(logs));
+  }
+
+  async hasRoomToOpen(): Promise<boolean> {
+    const logs = await openLogs(this.#disk, this.path);
+    await closeLogs(logs);
+    const logBytes = logs.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
+    return (await this.#disk.space(this.path)).freeBytes >= logBytes + openingSpareBytes;
   }
 
   approximateBytes(range: KvRange): Promise<number> {

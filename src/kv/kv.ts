@@ -10,7 +10,7 @@
 // ever; reads go on): close it and open it again; the failed batch may then be there or not.
 // Every call on a closed store or cursor fails with KV_CLOSED.
 
-import { defineErrors } from "../base/index.ts";
+import { type DiskSpace, defineErrors } from "../base/index.ts";
 
 export const kvErrors = defineErrors({
   locked: {
@@ -125,6 +125,8 @@ export interface Kv {
    * @throws KV_DISK_FULL, KV_FAILED, only where the medium has failed; a later `sync` may not tell.
    */
   writeBack?(): Promise<void>;
+  /** Whether it could be opened again if it were closed now: an opening rewrites its write logs. */
+  hasRoomToOpen?(): Promise<boolean>;
   /** Bytes on disk of a key range, roughly: what is still in memory does not count. */
   approximateBytes(range: KvRange): Promise<number>;
   /** Makes a table of what is in memory, where its write log takes more room. Proves nothing. */
@@ -136,7 +138,7 @@ export interface Kv {
 }
 
 export type KvOptions = {
-  /** Bytes collected in memory before a table is written. Default 4 MiB. */
+  /** Bytes collected in memory before a table is written. Default 4 MiB; less on a small volume. */
   readonly writeBufferBytes?: number;
   /** Bytes of decompressed table blocks kept for reads. Default 8 MiB. */
   readonly cacheBytes?: number;
@@ -150,6 +152,14 @@ export type KvOptions = {
    */
   readonly flushAtCloseBytes?: number;
 };
+
+/**
+ * What a write buffer comes to on this volume: a sixty-fourth of it at most, since an opening needs
+ * room for two, and has to find it in the ballast.
+ */
+export function writeBufferBytesOn({ totalBytes }: DiskSpace, wantedBytes: number): number {
+  return Math.min(wantedBytes, Math.floor(totalBytes / 64) || wantedBytes);
+}
 
 /** What was found in a store that was mended. */
 export type KvSalvage = {

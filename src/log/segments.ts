@@ -86,6 +86,15 @@ export function dataEnd(segment: { readonly sizeBytes: number }): number {
  */
 const starterBytes = 4 * 1024 * 1024;
 
+/** Of scarce room a segment takes no more than this part, in such steps: others need the rest. */
+const scarceShare = 1 / 8;
+const scarceStepBytes = 256 * 1024;
+
+function scarceBytes(freeBytes: number): number {
+  const steps = Math.floor((freeBytes * scarceShare) / scarceStepBytes);
+  return Math.min(starterBytes, Math.max(1, steps) * scarceStepBytes);
+}
+
 /** The first segment of full size is filled so much later: each sync of a start would wait for it. */
 const firstFillDelayMs = 1000;
 /** Sooner behind more bytes than a start writes: a full volume must show while the log has room. */
@@ -122,6 +131,7 @@ export class SegmentPool {
   readonly #free: FreeFile[] = [];
   readonly #zeros: Buffer;
   #fileNumber = 0;
+  #starterBytes = starterBytes;
   #ready: Spare | undefined;
   #preparing: Promise<void> | undefined;
   /** Of the segment that is being prepared. */
@@ -171,6 +181,7 @@ export class SegmentPool {
     if (fileNumber > 0) await this.#syncFinally(() => this.#syncDir());
     const { segmentBytes, spareSegmentsMax } = this.#settings;
     const { freeBytes } = await this.#components.disk.space(this.#dir);
+    this.#starterBytes = scarceBytes(freeBytes);
     const isScarce = freeBytes < 2 * segmentBytes;
     const countMax = isScarce ? 1 : Math.max(1, spareSegmentsMax);
     for (const file of free) {
@@ -337,8 +348,8 @@ export class SegmentPool {
   async #spareOf(needBytes: number): Promise<Spare> {
     const { segmentBytes } = this.#settings;
     if (needBytes > segmentBytes) return this.#createNow(needBytes);
-    if (this.#isBare() && starterBytes < segmentBytes && needBytes <= starterBytes) {
-      return this.#createNow(starterBytes);
+    if (this.#isBare() && this.#starterBytes < segmentBytes && needBytes <= this.#starterBytes) {
+      return this.#createNow(this.#starterBytes);
     }
     if (this.#ready === undefined) {
       if (this.#full && this.#preparing === undefined) throw this.#noSpace();
@@ -414,7 +425,7 @@ export class SegmentPool {
     const { segmentBytes } = this.#settings;
     const { freeBytes } = await this.#components.disk.space(this.#dir);
     if (freeBytes >= 2 * segmentBytes) return { sizeBytes: segmentBytes, pace: this.#pace };
-    const sizeBytes = Math.min(segmentBytes, Math.max(starterBytes, this.#needBytes));
+    const sizeBytes = Math.min(segmentBytes, Math.max(scarceBytes(freeBytes), this.#needBytes));
     if (freeBytes < sizeBytes) throw diskErrors.full({ path: this.#dir });
     return { sizeBytes, pace: undefined };
   }

@@ -2,15 +2,17 @@
 // cannot be opened and the log has no segment to go on with; the room of the ballast lets a node
 // start, serve reads, and write the progress and deletes by which it gets room again.
 //
-// Invariants: it is made only where it leaves three times its size free, in small synced steps with
-// rests between them, some time after a start, so that it never competes with one; whoever spends
-// it holds the lock of the directory. It refuses nobody: who may write on a nearly full volume is
-// the store's matter.
+// Invariants: a running node gives up a quarter of it at most, since whatever has filled the volume
+// takes that too; the rest is for the next start. It is made only where it leaves three times its size
+// free, in small synced steps with rests between them, some time after a start, so that it never
+// competes with one; whoever spends it holds the lock of the directory. It refuses nobody: who may
+// write on a nearly full volume is the store's matter.
 
 import {
   type Cancel,
   type Clock,
   type Disk,
+  type DiskFile,
   type DiskSpace,
   isCodedError,
   joinPath,
@@ -26,9 +28,11 @@ const halfName = `${ballastName}.new`;
 
 const mib = 2 ** 20;
 
-/** Less free room than this at a start, and the ballast is spent first. */
-export const startRoomBytes = 16 * mib;
-/** Less free room than this in a running node, and it is spent as well. */
+/** Of the ballast: what only a start gives up. */
+const startShare = 3 / 4;
+/** What a start needs is that part of a ballast of this size. */
+const usualBytes = 64 * mib;
+/** Less free room than this in a running node, and it gives up its part. */
 const runningRoomBytes = 8 * mib;
 
 /** On a small volume it takes no more than this share. */
@@ -53,19 +57,30 @@ export function ballastBytes(settingBytes: number, { totalBytes }: DiskSpace): n
   return Math.min(settingBytes, share);
 }
 
+/** With less free room the ballast is spent before a start. */
+export function startRoomBytes(space: DiskSpace): number {
+  return Math.max(mib, ballastBytes(usualBytes, space) * startShare);
+}
+
 type Place = { readonly disk: Disk; readonly logger: Logger };
 
 /** Removes the ballast. False when there is none. REQUIRES: the lock of the directory. */
-export async function spendBallast(dir: string, { disk, logger }: Place): Promise<boolean> {
+export async function spendBallast(dir: string, place: Place): Promise<boolean> {
+  const { disk } = place;
   const path = joinPath(dir, ballastName);
   await disk.remove(joinPath(dir, halfName));
   if (!(await disk.exists(path))) return false;
   await disk.remove(path);
   await disk.syncDir(dir);
+  await tellSpent(dir, 0, place);
+  return true;
+}
+
+async function tellSpent(dir: string, keptBytes: number, { disk, logger }: Place): Promise<void> {
+  const path = joinPath(dir, ballastName);
   const { freeBytes } = await disk.space(dir);
   const advice = "the volume is full: free space; the ballast is made again when there is room";
-  logger.warn("node.ballast_spent", { path, freeBytes, advice });
-  return true;
+  logger.warn("node.ballast_spent", { path, keptBytes, freeBytes, advice });
 }
 
 export type BallastComponents = Place & { readonly clock: Clock; readonly random: Random };
@@ -73,7 +88,7 @@ export type BallastComponents = Place & { readonly clock: Clock; readonly random
 export type Ballast = {
   /** Begins to look after it; the first time after a while. */
   start(): void;
-  /** The log has no room: spends it at once. */
+  /** The log has no room: gives up what may go, which before `start` is all. */
   spend(): void;
   close(): Promise<void>;
 };
@@ -93,6 +108,8 @@ class BallastKeeper implements Ballast {
   #cancel: Cancel | undefined;
   #endRest: Cancel | undefined;
   #work: Promise<void> = Promise.resolve();
+  /** The most that the setting has come to: a volume in a pool gets smaller as others fill that. */
+  #wholeBytes = 0;
   #stopped = false;
   #isSpending = false;
 
@@ -115,7 +132,8 @@ class BallastKeeper implements Ballast {
     this.#isSpending = true;
     this.#endRest?.();
     this.#then(async () => {
-      await spendBallast(this.#dir, this.#components);
+      if (this.#cancel === undefined) await spendBallast(this.#dir, this.#components);
+      else await this.#look().then(() => this.#shorten());
       this.#isSpending = false;
     });
   }
@@ -137,16 +155,37 @@ class BallastKeeper implements Ballast {
 
   async #check(): Promise<void> {
     if (this.#stopped) return;
+    const freeBytes = await this.#look();
+    if (freeBytes < runningRoomBytes) return this.#shorten();
+    if (freeBytes < roomToMake * this.#wholeBytes) return;
+    const sizeBytes = (await this.#withFile((file) => file.sizeBytes())) ?? 0;
+    if (sizeBytes < this.#wholeBytes) await this.#make(this.#wholeBytes);
+  }
+
+  /** Resolves with the free bytes. */
+  async #look(): Promise<number> {
+    const space = await this.#components.disk.space(this.#dir);
+    this.#wholeBytes = Math.max(this.#wholeBytes, ballastBytes(this.#settingBytes, space));
+    return space.freeBytes;
+  }
+
+  async #shorten(): Promise<void> {
+    const keptBytes = Math.floor(this.#wholeBytes * startShare);
+    await this.#withFile(async (file) => {
+      if ((await file.sizeBytes()) <= keptBytes) return;
+      await file.truncate(keptBytes);
+      await syncFully(file);
+      await tellSpent(this.#dir, keptBytes, this.#components);
+    });
+  }
+
+  /** Undefined when there is none. */
+  async #withFile<T>(use: (file: DiskFile) => Promise<T>): Promise<T | undefined> {
     const { disk } = this.#components;
-    const space = await disk.space(this.#dir);
-    if (space.freeBytes < runningRoomBytes) {
-      await spendBallast(this.#dir, this.#components);
-      return;
-    }
-    const sizeBytes = ballastBytes(this.#settingBytes, space);
-    if (sizeBytes === 0 || space.freeBytes < roomToMake * sizeBytes) return;
-    if (await disk.exists(joinPath(this.#dir, ballastName))) return;
-    await this.#make(sizeBytes);
+    const path = joinPath(this.#dir, ballastName);
+    if (!(await disk.exists(path))) return undefined;
+    const file = await disk.open(path, "write");
+    return use(file).finally(() => file.close());
   }
 
   async #make(sizeBytes: number): Promise<void> {

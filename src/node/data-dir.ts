@@ -78,7 +78,7 @@ export async function openDataDir(
     await refuseOtherUse(path, disk, use, names);
     const lock = await withRoom(path, components, () => takeLock(path, components));
     try {
-      if (space.freeBytes < startRoomBytes) await spendBallast(path, components);
+      if (space.freeBytes < startRoomBytes(space)) await spendBallast(path, components);
       const formatMin = use === "local" ? dataFormat : replicaFormat;
       const stamping = () => stampOf(path, components, formatMin);
       const { stamp, isNew } = await withRoom(path, components, stamping);
@@ -339,9 +339,12 @@ async function plainError(
   return nodeErrors.dataDirFailed({ path, reason: error.message }, error);
 }
 
+const advisedBytesMin = 16 * 2 ** 20;
+
 /** What a start that found no room says: how much there is, how much it wants, what to do. */
 export async function dataDirFull(path: string, disk: Disk, cause: Error): Promise<CodedError> {
-  const { freeBytes } = await disk.space(path);
-  const facts = { path, free: describeSize(freeBytes), needed: describeSize(startRoomBytes) };
+  const space = await disk.space(path);
+  const needed = describeSize(Math.max(advisedBytesMin, startRoomBytes(space)));
+  const facts = { path, free: describeSize(space.freeBytes), needed };
   return nodeErrors.dataDirFull(facts, cause);
 }

@@ -45,14 +45,19 @@ function groupAlarms(groups: Groups): Alarm[] {
 
 function volumeAlarms(groups: Groups): Alarm[] {
   const space = groups.keeper?.space;
-  if (space === undefined || space.state === "roomy") return [];
+  const { lack } = groups.blockRoom;
+  if (space === undefined || (space.state === "roomy" && lack === undefined)) return [];
+  const effects = [
+    ...(space.state === "roomy" ? [] : ["new messages are refused"]),
+    ...(lack === undefined ? [] : [`checkpoints wait for ${describeSize(lack.neededBytes)}`]),
+  ];
   return [
     {
-      name: `volume_${space.state}`,
+      name: space.state === "critical" ? "volume_critical" : "volume_low",
       subject: "volume",
       severity: "critical",
-      sinceMs: space.sinceMs,
-      message: `${describeSize(space.freeBytes)} are free: new messages are refused`,
+      sinceMs: space.state === "roomy" ? (lack?.sinceMs ?? 0) : space.sinceMs,
+      message: `${describeSize(space.freeBytes)} are free: ${effects.join(", and ")}`,
       help: "Free space on the volume of the data directory; writing resumes by itself.",
     },
   ];

@@ -5,7 +5,8 @@
 // puts what was written before into synced tables. A failed sync is another matter: what the
 // volume kept of it is not known, so it is not repeated and the owner has to give up, unless all
 // it lacked was space or a descriptor. While the volume is full or sick the caller's data stays in
-// its memory, which the write buffer bounds.
+// its memory, which the write buffer bounds. A store is not closed before there is room to open it
+// again: reads go on until then.
 // Damage is another matter again: no waiting mends it. The store is condemned, so that the next start
 // mends it from its files, and everything fails from then on.
 
@@ -29,6 +30,8 @@ import { WriteBack } from "./write-back.ts";
 /** First and longest wait between attempts. */
 const retryDelayMsMin = 100;
 const retryDelayMsMax = 5_000;
+/** Between two looks for room. */
+const roomPauseMs = 250;
 /** Rows of one page of a scan: so few that they are collected young. */
 const pageRows = 250;
 
@@ -60,7 +63,10 @@ export class DurableKv {
   /** Set for good when the store turned out to be damaged. */
   #damage: CodedError | undefined;
   #isSuspected = false;
+  /** From a failure until it takes writes again. */
   #reopening: Promise<void> | undefined;
+  /** The first part of that, in which the store that has failed is still read. */
+  #awaitsRoom = false;
   #endPause: (() => void) | undefined;
   #closing: Promise<void> | undefined;
 
@@ -100,7 +106,7 @@ export class DurableKv {
   cursor(range: KvTextRange): Promise<KvCursor<KvTextKey>>;
   cursor(range: KvRange): Promise<KvCursor>;
   async cursor(range: KvRange): Promise<KvCursor<KvTextKey>> {
-    await this.#usable();
+    await this.#readable();
     return this.#kv.cursor(range);
   }
 
@@ -110,7 +116,7 @@ export class DurableKv {
    */
   async steady<T>(read: () => Promise<T>, hangs?: HangWatch): Promise<T> {
     for (;;) {
-      await this.#usable();
+      await this.#readable();
       const kv = this.#kv;
       const ended = hangs?.begin("read", this.path);
       try {
@@ -292,6 +298,11 @@ export class DurableKv {
     if (this.#damage !== undefined) throw this.#damage;
   }
 
+  async #readable(): Promise<void> {
+    await (this.#awaitsRoom ? undefined : this.#reopening);
+    if (this.#damage !== undefined) throw this.#damage;
+  }
+
   /** It goes on, and its next opening mends it. @throws codes of the disk. */
   async suspect(): Promise<void> {
     if (this.#isSuspected) return;
@@ -320,13 +331,22 @@ export class DurableKv {
     if (this.#closing !== undefined) return;
     const fields = { slab: this.path, reason: error.message };
     this.#parts.logger.error("store.slab_write_failed", fields);
-    this.#reopening ??= this.#reopen(delayMs).finally(() => {
+    this.#reopening ??= this.#reopen(delayMs, isCodedError(error, "KV_DISK_FULL")).finally(() => {
       this.#reopening = undefined;
     });
   }
 
-  async #reopen(firstDelayMs: number): Promise<void> {
+  async #awaitRoom(): Promise<void> {
+    this.#awaitsRoom = true;
+    // Where that cannot be told, the opening will.
+    const lacksRoom = async () => (await this.#kv.hasRoomToOpen?.().catch(() => true)) === false;
+    while ((await lacksRoom()) && this.#closing === undefined) await this.#pause(roomPauseMs);
+    this.#awaitsRoom = false;
+  }
+
+  async #reopen(firstDelayMs: number, isFull: boolean): Promise<void> {
     const { driver, logger } = this.#parts;
+    if (isFull && this.#kv.hasRoomToOpen !== undefined) await this.#awaitRoom();
     await this.#kv.close().catch((error: unknown) => {
       // The store is broken already; that closing it fails too changes nothing.
       logger.debug("store.slab_close_failed", { reason: toError(error).message });
@@ -352,6 +372,7 @@ export class DurableKv {
 
   #pause(delayMs: number): Promise<void> {
     return new Promise((resolve) => {
+      if (this.#closing !== undefined) return resolve();
       const cancel = this.#parts.clock.schedule(delayMs, resolve);
       this.#endPause = () => {
         cancel();

@@ -8,6 +8,7 @@ import {
   type Cancel,
   type CodedError,
   type Disk,
+  type DiskSpace,
   isCodedError,
   settlesWithin,
   toError,
@@ -24,6 +25,7 @@ export type GroupKeeperParts = FreeingParts & {
   readonly disk: Disk;
   readonly dir: string;
   readonly watermarks: Watermarks;
+  readonly onSpace: (space: DiskSpace) => void;
 };
 
 const lookIntervalMs = 1_000;
@@ -163,6 +165,7 @@ export class GroupKeeper {
   async #lookAtVolume(): Promise<void> {
     const { disk, dir, watermarks, clock, logger } = this.#parts;
     const space = await disk.space(dir);
+    this.#parts.onSpace(space);
     this.#freeBytes = space.freeBytes;
     this.#totalBytes = space.totalBytes;
     const state = nextSpaceState(this.#space, space, watermarks);

@@ -20,7 +20,7 @@ export type GroupSettings = FlushSettings & {
   readonly name: string;
   /** Databases of this group; what no group names belongs to `default`. */
   readonly databases: readonly string[];
-  /** Physical bytes; 0 = 80 % of the volume, at least 1 GiB. */
+  /** Physical bytes; 0 = 80 % of the volume. */
   readonly quotaBytes: number;
   readonly onFull: OnFull;
   /** Memory of blocks that are not on disk yet; at its brim appends wait. */
@@ -60,7 +60,8 @@ export const groupCounterHelp = {
 };
 
 const quotaVolumeShare = 0.8;
-const quotaBytesMin = 1024 * 1024 * 1024;
+/** On a volume that tells no size. */
+const quotaBytesBlind = 1024 * 1024 * 1024;
 /** Blocks in memory are on the disk soon: no more of them than this part of the quota. */
 const bufferQuotaShare = 1 / 16;
 /** The state is judged anew when rows of this part of the quota have come: not for each row. */
@@ -121,9 +122,7 @@ export class Group {
     this.fsync = settings.fsync ?? "always";
     this.flush = settings;
     this.quotaBytes =
-      settings.quotaBytes > 0
-        ? settings.quotaBytes
-        : Math.max(volumeBytes * quotaVolumeShare, quotaBytesMin);
+      settings.quotaBytes || Math.floor(volumeBytes * quotaVolumeShare) || quotaBytesBlind;
     this.writeBufferBytesMax = Math.min(
       settings.writeBufferBytesMax,
       Math.max(this.quotaBytes * bufferQuotaShare, 1024 * 1024),

@@ -1,7 +1,8 @@
 // The groups of a node, who belongs to which, and what follows from their quotas for others.
 
-import type { Clock, Disk, Logger } from "../base/index.ts";
+import type { Clock, Disk, DiskSpace, Logger } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
+import { BlockRoom } from "./block-room.ts";
 import type { DatabaseRecord } from "./catalog.ts";
 import type { CheckpointPolicy } from "./checkpointer.ts";
 import { generationsPerRetention } from "./core/retention.ts";
@@ -20,7 +21,8 @@ export type GroupsParts = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly disk: Disk;
-  readonly volumeBytes: number;
+  /** Of the volume, when the store is opened. */
+  readonly space: DiskSpace;
   readonly fronts?: Pick<ShardFronts, "isBusy">;
   readonly counters: Record<keyof typeof groupCounterHelp, number>;
   readonly databases: () => readonly OpenDatabase[];
@@ -34,6 +36,7 @@ const checkpointBytesMin = 256 * 1024;
 const generationBytesMin = 256 * 1024;
 
 export class Groups {
+  readonly blockRoom: BlockRoom;
   readonly #parts: GroupsParts;
   readonly #groups = new Map<string, Group>();
   readonly #groupOf = new Map<string, Group>();
@@ -43,6 +46,11 @@ export class Groups {
 
   constructor(settings: StoreSettings, parts: GroupsParts) {
     this.#parts = parts;
+    this.blockRoom = new BlockRoom(parts.space, {
+      ...parts,
+      dir: settings.dir,
+      unwrittenBytes: () => this.list.reduce((sum, { gate }) => sum + gate.memoryBytes, 0),
+    });
     const named = settings.groups.some(({ name }) => name === groupSettingsDefault.name);
     const all = named ? settings.groups : [groupSettingsDefault, ...settings.groups];
     for (const each of all) {
@@ -50,7 +58,7 @@ export class Groups {
         {
           settings: each,
           pendingBytesMax: settings.pendingBytesMax,
-          volumeBytes: parts.volumeBytes,
+          volumeBytes: parts.space.totalBytes,
           log: parts.log,
           clock: parts.clock,
           refusal: () => this.#keeper?.refusal,
@@ -79,6 +87,7 @@ export class Groups {
       log: parts.log,
       dir: settings.dir,
       watermarks: settings.watermarks,
+      onSpace: ({ freeBytes }) => this.blockRoom.saw(freeBytes),
       groups: this.list,
       shardsOf: (group) => this.shardsOf(group),
       frontOf: (log) => {
@@ -168,6 +177,7 @@ export class Groups {
 
   /** A store that holds anything waits for its first sizes. */
   async start(): Promise<void> {
+    this.blockRoom.started();
     this.#keeper = new GroupKeeper(this.#keeperParts);
     for (const { shards } of this.#parts.databases()) {
       for (const { shard } of shards)

@@ -87,6 +87,8 @@ export type LogShardParts = {
   /** The state is another, later one: readers at the tail, which was at `tailUs`, are behind. */
   readonly onMoved: (tailUs: number) => void;
   readonly withRoom: WithRoom;
+  /** The volume may have no room for what is replayed. */
+  readonly keepsReplay: () => boolean;
   readonly interest: UseTable;
   readonly phase: (name: string) => void;
 };
@@ -476,7 +478,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
       });
     }
     if (this.generations.memoryBytes < replayMemoryBytesMax) return undefined;
-    return this.generations.current.flush();
+    return this.#parts.keepsReplay() ? undefined : this.generations.current.flush();
   }
 
   entriesLost(): void {

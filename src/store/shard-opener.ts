@@ -14,6 +14,7 @@ import type { KvDriver } from "../kv/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import type { ShardNumber } from "./api.ts";
 import { Backlogs } from "./backlogs.ts";
+import type { BlockRoom } from "./block-room.ts";
 import { type DatabaseRecord, databaseNamePattern } from "./catalog.ts";
 import { CommitClock, StoreTime } from "./commit-clock.ts";
 import { stageLog } from "./copies/log-staging.ts";
@@ -65,6 +66,7 @@ export type ShardOpenerParts = {
   readonly logger: Logger;
   readonly reader: BlockReader;
   readonly openSlabs: OpenSlabs;
+  readonly blockRoom: BlockRoom;
   readonly slabCounters: SlabCounters;
   readonly mapCopySizes: MapCopySizes;
   readonly phase: (name: string) => void;
@@ -277,6 +279,7 @@ export class ShardOpener {
       interest,
       phase,
       withRoom,
+      keepsReplay: () => this.#parts.blockRoom.keepsReplay,
       load: () => withRoom(load),
       state: await load(),
       stage: (source, facts) =>
@@ -318,6 +321,7 @@ export class ShardOpener {
         dir,
         openSlabs,
         slabCounters,
+        room: this.#parts.blockRoom,
         reader: reader.among(shardLogs?.blocksOf?.(store.shard)),
         lts,
         logger,

@@ -9,6 +9,7 @@ import {
   type Cancel,
   type CodedError,
   createCounters,
+  type DiskSpace,
   isCodedError,
   sleep,
 } from "../base/index.ts";
@@ -91,8 +92,7 @@ export async function openStore(
   components: StoreComponents,
 ): Promise<LocalStore> {
   await components.disk.makeDir(settings.dir);
-  const { totalBytes } = await components.disk.space(settings.dir);
-  const store = new LocalStore(settings, components, totalBytes);
+  const store = new LocalStore(settings, components, await components.disk.space(settings.dir));
   try {
     await store.openMaps();
     return store;
@@ -136,7 +136,7 @@ export class LocalStore implements Store {
   #failure: CodedError | undefined;
   #isClosed = false;
 
-  constructor(settings: StoreSettings, components: StoreComponents, volumeBytes: number) {
+  constructor(settings: StoreSettings, components: StoreComponents, space: DiskSpace) {
     const { disk, kv, log, clock, logger } = components;
     const { dir, quarantineDir } = settings;
     this.#settings = settings;
@@ -148,7 +148,7 @@ export class LocalStore implements Store {
     this.#interest = new InterestTable((ordinal) => this.#byOrdinal[ordinal]?.appliedUs ?? 0);
     this.#groups = new Groups(settings, {
       ...components,
-      volumeBytes,
+      space,
       counters: this.counters,
       databases: () => this.#databases.list,
       consumed: () => this.#consumed,
@@ -172,6 +172,7 @@ export class LocalStore implements Store {
       clock,
       logger,
       openSlabs: this.openSlabs,
+      blockRoom: this.#groups.blockRoom,
       shardLogs: components.shardLogs,
       slabCounters: this.slabCounters,
       mapCopySizes: settings.mapCopySizes,
@@ -311,14 +312,9 @@ export class LocalStore implements Store {
 
   #retain(): void {
     const { clock, logger } = this.#components;
-    const retained = (): RetainedDatabase[] =>
+    const databases = (): RetainedDatabase[] =>
       this.#databases.list.map((each) => this.#retained(each));
-    this.#retention = new RetentionKeeper({
-      clock,
-      logger,
-      counters: this.counters,
-      databases: retained,
-    });
+    this.#retention = new RetentionKeeper({ clock, logger, counters: this.counters, databases });
   }
 
   // -------------------------------------------------------------- faces

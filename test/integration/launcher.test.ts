@@ -292,6 +292,7 @@ describe("on a full volume", () => {
     return {
       LD_PRELOAD: compilePreload(shim),
       FLAGSTONE_VOLUME_FREE: file,
+      FLAGSTONE_VOLUME_SIZE: String(2 ** 32),
       UV_USE_IO_URING: "0",
     };
   };
@@ -326,7 +327,7 @@ describe("on a full volume", () => {
         const env = await volume(folder, freeBytes);
         const { exit, stderr } = await startRefused({ dataDir, env });
         expect(exit.code).toBe(4);
-        expect(stderr).toMatch(/its volume has \S+ \S+ free and a start needs about 16\.0 MiB; /);
+        expect(stderr).toMatch(/its volume has \S+ \S+ free and a start needs about 48\.0 MiB; /);
         expect(await readdir(dataDir)).not.toContain("probe.tmp.new");
       }
     }));

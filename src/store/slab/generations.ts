@@ -11,6 +11,7 @@
 import { assert, assertPresent, type Logger } from "../../base/index.ts";
 import type { KvBatch } from "../../kv/index.ts";
 import type { TtvRef } from "../api.ts";
+import type { BlockRoom } from "../block-room.ts";
 import { type Generation, type GenerationTable, totalOf } from "../core/generations.ts";
 import type { Lts, LtsSettings } from "../core/lts.ts";
 import { createLts, inheritLts, loadLts } from "../core/lts-start.ts";
@@ -60,6 +61,7 @@ export type GenerationsParts = {
   readonly lts: () => LtsSettings;
   readonly logger: Logger;
   readonly phase: (name: string) => void;
+  readonly room: Pick<BlockRoom, "mayWrite">;
   readonly onMemory: (deltaBytes: number) => void;
   /** A block was sealed: the current generation has grown. */
   readonly onSealed: (sizeBytes: number) => void;
@@ -525,12 +527,15 @@ export class Generations {
   }
 
   #makeSlab(stores: SlabStores, lts: Lts, span: LogSlabSpan): LogSlab {
-    const { reader, logger, phase, onMemory, openSlabs, kv } = this.#parts;
+    const { reader, logger, phase, onMemory, openSlabs, kv, room } = this.#parts;
     const handedOn = { stores, lts, reader, logger, phase, clock: kv.clock };
     const slab: LogSlab = new LogSlab(
       {
         loadLts: () => loadLtsOf(stores, this.#parts.lts()),
         ...handedOn,
+        // A checkpoint that gives room back may take the last.
+        mayWrite: (isAwaited) =>
+          room.mayWrite(isAwaited) || (isAwaited && this.#table.numbersIn("dropping").length > 0),
         onMemory: (deltaBytes) => {
           this.#memoryBytes += deltaBytes;
           onMemory(deltaBytes);

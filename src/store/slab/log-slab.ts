@@ -12,6 +12,7 @@ import {
   type Clock,
   isCodedError,
   type Logger,
+  sleep,
   toError,
 } from "../../base/index.ts";
 import { kvErrors } from "../../kv/index.ts";
@@ -58,6 +59,8 @@ export type LogSlabParts = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly phase: (name: string) => void;
+  /** False: the volume has no room for blocks now. `isAwaited`: a `flush` waits for them. */
+  readonly mayWrite: (isAwaited: boolean) => boolean;
   /** Bytes of unwritten blocks changed by this much. */
   readonly onMemory: (deltaBytes: number) => void;
   readonly onSealed: (stream: number, added: SealedAmount) => void;
@@ -268,8 +271,8 @@ export class LogSlab implements SlabSource {
   async flush(): Promise<void> {
     const sealed = this.#sealedCount;
     while (this.#isUsable() && (this.#writtenCount < sealed || this.#topics.length > 0)) {
-      this.#kick();
-      await this.#writing;
+      this.#kick(true);
+      await (this.#writing ?? sleep(this.#parts.clock, gatherMs));
     }
     // Topics taken by a write under way are on disk when it ends.
     await this.#writing;
@@ -376,9 +379,10 @@ export class LogSlab implements SlabSource {
     });
   }
 
-  #kick(): void {
+  #kick(isAwaited = false): void {
     if (this.#writing !== undefined || this.#closed || this.#failure !== undefined) return;
     if (this.#queue.length === 0 && this.#topics.length === 0) return;
+    if (!this.#parts.mayWrite(isAwaited)) return this.#gather();
     this.#writing = Promise.resolve()
       .then(() => this.#writeBatch())
       .catch((error: unknown) => {

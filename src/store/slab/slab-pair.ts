@@ -14,13 +14,14 @@ import type { SlabExpected, SlabPair } from "./slab-parts.ts";
 
 /** Folders of the two stores in a slab's folder. */
 export const storeNames = ["blocks", "index"] as const;
+export const blocksWriteBufferBytes = 16 * 1024 * 1024;
 /**
  * Decoded blocks are cached above; LevelDB's own caches are per store, and many may be open. Blocks
  * have checksums of their own, rows have none.
  */
-const blocksOptions = { writeBufferBytes: 16 * 1024 * 1024, cacheBytes: 512 * 1024 };
+const blocksOptions = { writeBufferBytes: blocksWriteBufferBytes, cacheBytes: 512 * 1024 };
 /** Not compressed: the write log of `blocks`, and the one before it while that becomes a table. */
-export const blockLogsBytesMax = 2 * blocksOptions.writeBufferBytes;
+export const blockLogsBytesMax = 2 * blocksWriteBufferBytes;
 const indexOptions = {
   writeBufferBytes: 2 * 1024 * 1024,
   cacheBytes: 1024 * 1024,

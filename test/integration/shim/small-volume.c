@@ -133,6 +133,15 @@ int unlink(const char *path) {
   return result;
 }
 
+int ftruncate64(int fd, off64_t to) {
+  struct stat about;
+  int isKnown = fstat(fd, &about) == 0;
+  int (*next)(int, off64_t) = (int (*)(int, off64_t))dlsym(RTLD_NEXT, "ftruncate64");
+  int result = next(fd, to);
+  if (result == 0 && isKnown && left >= 0 && to < about.st_size) take(to - about.st_size);
+  return result;
+}
+
 static int tell(struct statfs *about) {
   pthread_mutex_lock(&lock);
   if (left >= 0) look();

@@ -1,6 +1,7 @@
 import { describe, expect, test } from "vitest";
 import {
   type Logger,
+  readFile,
   replaceFile,
   SeededRandom,
   SimClock,
@@ -28,7 +29,9 @@ async function world(capacityBytes: number, settingBytes = 64 * mib, syncMs = 1)
     (await clock.complete(disk.list("data"))).map(({ name }) => name);
   const pass = (ms: number): Promise<void> =>
     clock.complete(new Promise((resolve) => clock.schedule(ms, resolve)));
-  return { clock, disk, ballast, events, names, pass };
+  const sizeOf = async (): Promise<number> =>
+    (await clock.complete(readFile(disk, `data/${ballastName}`))).length;
+  return { clock, disk, ballast, events, names, sizeOf, pass };
 }
 
 describe("the ballast", () => {
@@ -81,21 +84,37 @@ describe("the ballast", () => {
     expect(await names()).toEqual(["other"]);
   });
 
-  test("is spent when the log is full or room is short, and made again when there is room", async () => {
-    const { ballast, names, pass, disk, events } = await world(2 ** 30, 2 * mib);
+  test("gives a quarter when the log is full, and is made whole when there is room", async () => {
+    const { ballast, sizeOf, pass, events } = await world(2 ** 30, 2 * mib);
     ballast.start();
     await pass(35_000);
-    ballast.spend();
+    for (let times = 0; times < 3; times++) {
+      ballast.spend();
+      ballast.spend();
+      await pass(1000);
+    }
+    expect(events).toEqual(["node.ballast_spent"]);
+    expect(await sizeOf()).toBe(1.5 * mib);
+    await pass(40_000);
+    expect(await sizeOf()).toBe(2 * mib);
+  });
+
+  test("keeps the rest for a start however long room is short, also as the volume shrinks", async () => {
+    const { ballast, sizeOf, pass, disk, events } = await world(2 ** 30, 2 * mib);
+    ballast.start();
+    await pass(35_000);
+    disk.setCapacity(4 * mib);
+    await pass(60_000);
+    expect(await sizeOf()).toBe(1.5 * mib);
+    expect(events).toEqual(["node.ballast_spent"]);
+  });
+
+  test("goes as a whole when the log of a start is full", async () => {
+    const { ballast, names, pass, disk, clock } = await world(2 ** 30, 2 * mib);
+    await clock.complete(replaceFile(disk, `data/${ballastName}`, Buffer.alloc(2 * mib)));
     ballast.spend();
     await pass(1000);
-    expect(events).toEqual(["node.ballast_spent"]);
     expect(await names()).toEqual([]);
-    await pass(40_000);
-    expect(await names()).toEqual([ballastName]);
-    disk.setCapacity(4 * mib);
-    await pass(11_000);
-    expect(await names()).toEqual([]);
-    expect(events).toEqual(["node.ballast_spent", "node.ballast_spent"]);
   });
 
   test("a failure to make it is told, leaves nothing behind, and is tried again", async () => {

@@ -12,7 +12,7 @@ import {
   silentLogger,
 } from "../../../src/base/index.ts";
 import { kvErrors } from "../../../src/kv/index.ts";
-import { ballastName, startRoomBytes } from "../../../src/node/ballast.ts";
+import { ballastName } from "../../../src/node/ballast.ts";
 import {
   type DataDirComponents,
   type DataDirUse,
@@ -108,11 +108,23 @@ describe("on a full volume", () => {
   }
 
   test("the ballast is spent and the start goes on", async () => {
-    const world = await withFile(ballastName, startRoomBytes);
+    const world = await withFile(ballastName, 16 * 2 ** 20);
     const dir = await world.open();
     expect(world.events).toEqual(["node.ballast_spent"]);
     expect(await fileNames(world)).toEqual(["FLAGSTONE", "FLAGSTONE.copy"]);
     await dir.close();
+  });
+
+  test.each([
+    [40, ["node.ballast_spent"]],
+    [50, []],
+  ])("with %i MiB free of 1 GiB a start does %j", async (freeMib, events) => {
+    const world = await withFile(ballastName, 2 ** 20);
+    const space = { freeBytes: freeMib * 2 ** 20, totalBytes: 2 ** 30, type: "ext4" };
+    world.disk.setCapacity(2 ** 30);
+    world.disk.space = async () => space;
+    await (await world.open()).close();
+    expect(world.events).toEqual(events);
   });
 
   test("without a ballast the start is refused with the room it needs, and nothing is left", async () => {
@@ -125,7 +137,7 @@ describe("on a full volume", () => {
   });
 
   test("the ballast of a directory in use is left alone", async () => {
-    const world = await withFile(ballastName, startRoomBytes);
+    const world = await withFile(ballastName, 16 * 2 ** 20);
     const holder = await world.kv.open("data/lock");
     expect(await world.codeOf()).toContain("in use by");
     expect(await fileNames(world)).toContain(ballastName);

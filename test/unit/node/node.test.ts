@@ -172,6 +172,6 @@ test("a member without space to begin its log is told how much a start needs", a
   const assemble: Assemble = () => Promise.reject(raftErrors.volumeFull({ dir: "data/raft" }));
   await expect(clock.complete(composeNode(settings, components, assemble))).rejects.toMatchObject({
     code: "NODE_DATA_DIR_FULL",
-    message: expect.stringContaining("a start needs about 16.0 MiB"),
+    message: expect.stringContaining("a start needs about 48.0 MiB"),
   });
 });

@@ -1,0 +1,102 @@
+// Whether blocks may go from memory into their slabs: only while the volume has room for all that wait.
+// A part of them would give nothing back, since the log keeps its segments until every shard is
+// checkpointed, and would take the room by which stores are opened and readers make progress.
+//
+// Invariants: nothing is lost by waiting, for the log has it, and readers find it in memory; the write
+// buffer bounds it. What a start will replay is not known before its end, so it goes by the size of the
+// log. See docs/decisions/186-room-for-a-start.md.
+
+import { type Clock, type Disk, type DiskSpace, type Logger, toError } from "../base/index.ts";
+import { writeBufferBytesOn } from "../kv/index.ts";
+import type { WriteAheadLog } from "../log/index.ts";
+import { blocksWriteBufferBytes } from "./slab/slab-pair.ts";
+
+export type BlockRoomParts = {
+  readonly dir: string;
+  readonly disk: Disk;
+  readonly log: Pick<WriteAheadLog, "sizeBytes" | "trim">;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  /** Of all groups. */
+  readonly unwrittenBytes: () => number;
+};
+
+/** Between two looks at the volume while blocks wait. */
+const lookPauseMs = 250;
+
+export class BlockRoom {
+  readonly #parts: BlockRoomParts;
+  readonly #marginBytesMax: number;
+  #freeBytes: number;
+  #isStarting = true;
+  /** Wall time since which blocks wait. */
+  #waitSinceMs: number | undefined;
+  #nextLookMs = 0;
+
+  constructor(space: DiskSpace, parts: BlockRoomParts) {
+    this.#freeBytes = space.freeBytes;
+    this.#marginBytesMax = writeBufferBytesOn(space, blocksWriteBufferBytes);
+    this.#parts = parts;
+  }
+
+  /** All that is replayed now stays in memory, however much it is. */
+  get keepsReplay(): boolean {
+    return this.#isStarting && this.#freeBytes < this.#withMargin(this.#parts.log.sizeBytes);
+  }
+
+  /** Undefined while no block waits for room. */
+  get lack(): { readonly neededBytes: number; readonly sinceMs: number } | undefined {
+    const [neededBytes, sinceMs] = [this.#neededBytes(), this.#waitSinceMs];
+    return sinceMs === undefined || neededBytes <= this.#freeBytes
+      ? undefined
+      : { neededBytes, sinceMs };
+  }
+
+  started(): void {
+    this.#isStarting = false;
+  }
+
+  /** What somebody has found free on the volume. */
+  saw(freeBytes: number): void {
+    this.#freeBytes = freeBytes;
+  }
+
+  /** Who is refused asks again later. `isAwaited`: a start that waits for them takes what there is. */
+  mayWrite(isAwaited: boolean): boolean {
+    if (this.#isStarting) return isAwaited || !this.keepsReplay;
+    const neededBytes = this.#neededBytes();
+    if (neededBytes <= this.#freeBytes) {
+      this.#waitSinceMs = undefined;
+      return true;
+    }
+    const { clock, logger, dir } = this.#parts;
+    if (this.#waitSinceMs === undefined) {
+      this.#waitSinceMs = Math.round(clock.wallUs() / 1_000);
+      logger.warn("store.blocks_wait", { dir, freeBytes: this.#freeBytes, neededBytes });
+    }
+    if (clock.elapsedMs() >= this.#nextLookMs) void this.#look();
+    return false;
+  }
+
+  #neededBytes(): number {
+    return this.#withMargin(this.#parts.unwrittenBytes());
+  }
+
+  /** A write log of LevelDB lies beside the table that is being made of it. */
+  #withMargin(sizeBytes: number): number {
+    return sizeBytes + Math.min(sizeBytes, this.#marginBytesMax);
+  }
+
+  /** Spare segments of the log may be just what is missing. */
+  async #look(): Promise<void> {
+    const { log, disk, dir, clock, logger } = this.#parts;
+    this.#nextLookMs = Number.POSITIVE_INFINITY;
+    try {
+      await log.trim();
+      this.saw((await disk.space(dir)).freeBytes);
+    } catch (error) {
+      logger.debug("store.room_look_failed", { reason: toError(error).message });
+    }
+    this.#nextLookMs = clock.elapsedMs() + lookPauseMs;
+  }
+}
