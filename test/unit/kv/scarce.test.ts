@@ -57,15 +57,16 @@ test.each(["room", "close"])("a store whose write found no room is read until %s
       waitingCount: 0,
       run: (task) => (space.freeBytes < 2 * mib ? Promise.reject(kvErrors.full({ path })) : task()),
     };
-    const driver = createClassicDriver({ disk: diskWith(space), gate });
+    const disk = diskWith(space);
+    const driver = createClassicDriver({ disk, gate });
     const kv = await DurableKv.open(path, {}, { driver, clock: systemClock, logger: silentLogger });
     const value = randomBytes(mib);
     await kv.write((batch) => batch.put(key, value));
-    const opens = vi.spyOn(driver, "open");
+    const [opens, looks] = [vi.spyOn(driver, "open"), vi.spyOn(disk, "space")];
     // Not enough for a table of its write log.
     space.freeBytes = mib;
     const written = kv.write((batch) => batch.put(other, other)).catch((error: unknown) => error);
-    await new Promise((resolve) => setTimeout(resolve, 400));
+    await vi.waitUntil(() => looks.mock.calls.length >= 2, 10_000);
     const keys: string[] = [];
     await kv.scan({}, (each) => keys.push(String(each)));
     expect(keys).toEqual(["k"]);
