@@ -96,6 +96,21 @@ ssize_t write(int fd, const void *bytes, size_t count) {
   return next(fd, bytes, room);
 }
 
+/** How LevelDB writes: the C library's own calls behind it pass the others here by. It only appends. */
+#undef fwrite_unlocked
+size_t fwrite_unlocked(const void *bytes, size_t size, size_t count, FILE *file) {
+  size_t (*next)(const void *, size_t, size_t, FILE *) =
+      (size_t(*)(const void *, size_t, size_t, FILE *))dlsym(RTLD_NEXT, "fwrite_unlocked");
+  struct stat about;
+  if (left < 0 || size != 1 || fstat(fileno(file), &about) != 0 || !S_ISREG(about.st_mode)) {
+    return next(bytes, size, count, file);
+  }
+  size_t room = (size_t)take((long long)count);
+  size_t written = next(bytes, 1, room, file);
+  if (room < count) errno = ENOSPC;
+  return written;
+}
+
 static int opened(const char *path, int flags, mode_t mode) {
   struct stat about;
   int isThere = stat(path, &about) == 0;

@@ -1,5 +1,6 @@
 import { expect, test } from "vitest";
 import type { LocalStore } from "../../../src/store/index.ts";
+import { shardDir } from "../../support/lost-block.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -104,6 +105,22 @@ test("a start without room keeps all that it replays in memory", async () => {
   await m.clock.advance(5_000);
   expect(written()).toBe(before);
   expect(await read(next.store)).toBe(160);
+});
+
+test("a start that has to record a loss takes what room there is", async () => {
+  const { m, leaveFree, put, read } = machine(7);
+  const { store } = await m.boot();
+  await put(store, 2);
+  await m.clock.complete(store.checkpoint());
+  await put(store, 2);
+  m.kill();
+
+  m.kv.damage(`${shardDir(m)}/g00000001/index`);
+  leaveFree(4 * mib);
+  const before = m.phases.get("checkpoint.committed") ?? 0;
+  const next = await m.boot();
+  expect(m.phases.get("checkpoint.committed")).toBeGreaterThan(before);
+  expect(await read(next.store)).toBe(4);
 });
 
 test("a close ends the wait, and leaves no timer", async () => {

@@ -247,6 +247,17 @@ describe("no space", () => {
     await harness.close(log);
   });
 
+  test("is put off: of scarce room each segment takes an eighth", async () => {
+    const mib = 2 ** 20;
+    const harness = new LogHarness({ settings: { segmentBytes: 8 * mib, zeroFillBytes: mib } });
+    harness.disk.setCapacity(5 * mib);
+    const log = await harness.open();
+    await harness.appendAll(log, recordsOf(1, 1, 5));
+    await harness.clock.advance(5_000);
+    expect([log.full, log.sizeBytes]).toEqual([false, mib]);
+    await harness.close(log);
+  });
+
   test("does not keep the log from opening, reading and closing", async () => {
     const harness = new LogHarness();
     let log = await harness.open();

@@ -141,7 +141,7 @@ export const groups = named(
       min: 32 * mib,
       max: 1024 * 1024 * gib,
       zero: "as_is",
-      zeroDoc: "80 % of the volume, at least 1GiB",
+      zeroDoc: "80 % of the volume",
     }),
     onFull: choice(["refuse", "drop_oldest"], {
       doc: "At the quota: refuse what is new, or drop the oldest, whoever still needs it.",
