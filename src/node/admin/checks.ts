@@ -3,6 +3,7 @@
 
 import type { Check } from "../../admin/index.ts";
 import { type Clock, type Disk, describeSize } from "../../base/index.ts";
+import type { Alarm } from "../../store/index.ts";
 import type { Viewed } from "./view.ts";
 
 const mib = 2 ** 20;
@@ -18,7 +19,7 @@ export async function nodeChecks(view: Viewed): Promise<Check[]> {
   }
   const { log, store, listeners, broker, member } = ready;
   return [
-    ...(member === undefined ? [] : [clusterCheck(member)]),
+    ...(member === undefined ? [] : [clusterCheck(member, ready.rulesAlarms?.()[0])]),
     ...(member !== undefined && broker === undefined ? [] : [listenerCheck(listeners, broker)]),
     await diskCheck(view.disk, view.dataDir.path),
     logCheck(log),
@@ -45,7 +46,7 @@ function listenerCheck(listeners: Ready["listeners"], broker: Ready["broker"]): 
   };
 }
 
-function clusterCheck(member: NonNullable<NonNullable<Viewed["ready"]>["member"]>): Check {
+function clusterCheck(member: NonNullable<Ready["member"]>, unconfirmed?: Alarm): Check {
   const groups = member.leaderless();
   if (groups.length > 0) {
     const message = `${member.label}: no leader of groups ${groups.join(", ")}, nothing is acked there`;
@@ -55,6 +56,9 @@ function clusterCheck(member: NonNullable<NonNullable<Viewed["ready"]>["member"]
   if (outOfDate !== "") {
     const message = `${member.label}: no current copy of groups ${outOfDate}; see \`flagstone tasks\``;
     return { name: "cluster", state: "failed", message };
+  }
+  if (unconfirmed !== undefined) {
+    return { name: "cluster", state: "failed", message: `${member.label}: ${unconfirmed.message}` };
   }
   const lacking = member.underReplicated().join(", ");
   if (lacking === "") return { name: "cluster", state: "ok", message: member.label };

@@ -11,6 +11,7 @@ type Look = {
   readonly log?: object;
   readonly refusal?: Error;
   readonly alarms?: readonly object[];
+  readonly rulesAlarms?: readonly object[];
   readonly wallMs?: number;
 };
 
@@ -20,6 +21,7 @@ async function checked({
   log,
   refusal,
   alarms = [],
+  rulesAlarms = [],
   wallMs = Date.UTC(2026, 1, 1),
 }: Look) {
   const clock = new SimClock();
@@ -35,6 +37,7 @@ async function checked({
       listeners: [{ name: "tcp", port: 1883 }],
       broker: {},
       member,
+      rulesAlarms: () => rulesAlarms,
     },
   } as unknown as Viewed;
   const checks = await nodeChecks(view);
@@ -52,6 +55,14 @@ test("a log that failed is a failure, a full or damaged one a warning", async ()
   expect((await checked({ log: { full: true } })).log?.[0]).toBe("warning");
   const damaged = await checked({ log: { damage: [{}, {}] } });
   expect(damaged.log).toEqual(["warning", "2 damaged places were set aside at the start"]);
+});
+
+test("a member that holds deliveries back for its rules is to get no new clients", async () => {
+  const none = (): never[] => [];
+  const member = { label: "n1", leaderless: none, outOfDate: none, underReplicated: none };
+  expect((await checked({ member })).cluster).toEqual(["ok", "n1"]);
+  const rulesAlarms = [{ message: "messages wait" }];
+  expect((await checked({ member, rulesAlarms })).cluster).toEqual(["failed", "n1: messages wait"]);
 });
 
 test("a volume that runs out, or is memory, is a warning", async () => {
