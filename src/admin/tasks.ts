@@ -14,6 +14,7 @@ import {
   joinPath,
   type Logger,
   type Random,
+  settlesWithin,
   toError,
 } from "../base/index.ts";
 import type { Task } from "./contract.ts";
@@ -41,6 +42,8 @@ export type TaskComponents = {
 const fileName = "tasks.json";
 const activeMax = 4;
 const keptMax = 100;
+/** On a full volume a step may wait for room. */
+const stepWaitMsMax = 10_000;
 const exportsFolder = "exports";
 
 type Live = {
@@ -64,6 +67,8 @@ export class Tasks {
   /** Why the last write has failed. */
   #saveFault: Error | undefined;
   #stopped = false;
+  /** The close has not waited for a step, which the end of the store makes fail. */
+  #isLeft = false;
 
   private constructor(dir: string, components: TaskComponents) {
     this.#path = joinPath(dir, fileName);
@@ -192,7 +197,8 @@ export class Tasks {
   /** Stops the work between two steps; the next process goes on with it. */
   async close(): Promise<void> {
     this.#stopped = true;
-    await Promise.all([...this.#tasks.values()].map(({ work }) => work));
+    const steps = Promise.all([...this.#tasks.values()].map(({ work }) => work));
+    this.#isLeft = !(await settlesWithin(this.#components.clock, stepWaitMsMax, steps));
     await this.#saving;
     if (this.#saveFault !== undefined) await this.#save();
   }
@@ -266,6 +272,7 @@ export class Tasks {
       try {
         await this.#workOff(live, store, () => this.#stopped || isStopped);
       } catch (error) {
+        if (this.#isLeft) return;
         logger.error("admin.task_failed", { task: id, kind, error: toError(error) });
         if (live.stored.endedMs !== undefined) return;
         live.stored.error = toError(error).message;

@@ -86,9 +86,12 @@ export function dataEnd(segment: { readonly sizeBytes: number }): number {
  */
 const starterBytes = 4 * 1024 * 1024;
 
-/** Of scarce room a segment takes no more than this part, in such steps: others need the rest. */
-const scarceShare = 1 / 8;
-const scarceStepBytes = 256 * 1024;
+/**
+ * Of scarce room a segment takes no more than this part, in such steps: others need the rest, and each
+ * start begins one, which stays while checkpoints wait.
+ */
+const scarceShare = 1 / 64;
+const scarceStepBytes = 64 * 1024;
 
 function scarceBytes(freeBytes: number): number {
   const steps = Math.floor((freeBytes * scarceShare) / scarceStepBytes);
@@ -132,6 +135,8 @@ export class SegmentPool {
   readonly #zeros: Buffer;
   #fileNumber = 0;
   #starterBytes = starterBytes;
+  /** Room is scarce, but there is some: a free file is not used up by a start. */
+  #savesFree = false;
   #ready: Spare | undefined;
   #preparing: Promise<void> | undefined;
   /** Of the segment that is being prepared. */
@@ -182,6 +187,7 @@ export class SegmentPool {
     const { segmentBytes, spareSegmentsMax } = this.#settings;
     const { freeBytes } = await this.#components.disk.space(this.#dir);
     this.#starterBytes = scarceBytes(freeBytes);
+    this.#savesFree = this.#starterBytes < starterBytes && freeBytes >= 4 * scarceStepBytes;
     const isScarce = freeBytes < 2 * segmentBytes;
     const countMax = isScarce ? 1 : Math.max(1, spareSegmentsMax);
     for (const file of free) {
@@ -224,6 +230,7 @@ export class SegmentPool {
     const isFirst = this.#fileNumber === 0;
     const spare = await this.#spareOf(this.#needBytes);
     this.#needBytes = 0;
+    this.#savesFree = false;
     const id = this.#components.random.bytes(idBytes);
     const header = { id, order, firstFlush, sizeBytes: spare.sizeBytes };
     try {
@@ -367,7 +374,7 @@ export class SegmentPool {
   /** Nothing is ready, and nothing has been begun that is worth waiting for. */
   #isBare(): boolean {
     const isBegun = this.#ready !== undefined || this.#preparing !== undefined;
-    return !isBegun && this.#free.length === 0 && !this.#full;
+    return !isBegun && (this.#free.length === 0 || this.#savesFree) && !this.#full;
   }
 
   async #createNow(sizeBytes: number): Promise<Spare> {

@@ -23,6 +23,10 @@ export type BlockRoomParts = {
 
 /** Between two looks at the volume while blocks wait. */
 const lookPauseMs = 250;
+/** Behind the last write of one shard: until a look has seen what it has left. */
+const aloneMs = 4 * lookPauseMs;
+
+type Unwritten = { readonly memoryBytes: number };
 
 export class BlockRoom {
   readonly #parts: BlockRoomParts;
@@ -32,6 +36,7 @@ export class BlockRoom {
   /** Wall time since which blocks wait. */
   #waitSinceMs: number | undefined;
   #nextLookMs = 0;
+  #alone: { readonly shard: Unwritten; readonly untilMs: number } | undefined;
 
   constructor(space: DiskSpace, parts: BlockRoomParts) {
     this.#freeBytes = space.freeBytes;
@@ -44,12 +49,16 @@ export class BlockRoom {
     return this.#isStarting && this.#freeBytes < this.#withMargin(this.#parts.log.sizeBytes);
   }
 
+  /** What is unwritten has no room, whether anybody has asked to write it or not. */
+  get isShort(): boolean {
+    return this.#neededBytes() > this.#freeBytes;
+  }
+
   /** Undefined while no block waits for room. */
   get lack(): { readonly neededBytes: number; readonly sinceMs: number } | undefined {
-    const [neededBytes, sinceMs] = [this.#neededBytes(), this.#waitSinceMs];
-    return sinceMs === undefined || neededBytes <= this.#freeBytes
-      ? undefined
-      : { neededBytes, sinceMs };
+    const sinceMs = this.#waitSinceMs;
+    if (sinceMs === undefined || !this.isShort) return undefined;
+    return { neededBytes: this.#neededBytes(), sinceMs };
   }
 
   started(): void {
@@ -64,18 +73,28 @@ export class BlockRoom {
   /** Who is refused asks again later. `isAwaited`: a start that waits for them takes what there is. */
   mayWrite(isAwaited: boolean): boolean {
     if (this.#isStarting) return isAwaited || !this.keepsReplay;
-    const neededBytes = this.#neededBytes();
-    if (neededBytes <= this.#freeBytes) {
+    if (!this.isShort) {
       this.#waitSinceMs = undefined;
       return true;
     }
     const { clock, logger, dir } = this.#parts;
     if (this.#waitSinceMs === undefined) {
       this.#waitSinceMs = Math.round(clock.wallUs() / 1_000);
+      const neededBytes = this.#neededBytes();
       logger.warn("store.blocks_wait", { dir, freeBytes: this.#freeBytes, neededBytes });
     }
     if (clock.elapsedMs() >= this.#nextLookMs) void this.#look();
     return false;
+  }
+
+  /** For a checkpoint that gives room back: one shard at a time, where its own blocks have room. */
+  mayWriteAlone(shard: Unwritten): boolean {
+    const nowMs = this.#parts.clock.elapsedMs();
+    const last = this.#alone;
+    if (last !== undefined && last.shard !== shard && nowMs < last.untilMs) return false;
+    if (this.#withMargin(shard.memoryBytes) > this.#freeBytes) return false;
+    this.#alone = { shard, untilMs: nowMs + aloneMs };
+    return true;
   }
 
   #neededBytes(): number {

@@ -103,6 +103,10 @@ export class DurableKv {
     return this.steady(() => this.#kv.get(key), this.#parts.hangs);
   }
 
+  getMany(keys: readonly Uint8Array[]): Promise<Array<Buffer | undefined>> {
+    return this.steady(() => this.#kv.getMany(keys));
+  }
+
   cursor(range: KvTextRange): Promise<KvCursor<KvTextKey>>;
   cursor(range: KvRange): Promise<KvCursor>;
   async cursor(range: KvRange): Promise<KvCursor<KvTextKey>> {

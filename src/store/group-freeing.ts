@@ -11,6 +11,7 @@
 import { type Clock, type Logger, sleep } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
 import type { ShardNumber } from "./api.ts";
+import type { BlockRoom } from "./block-room.ts";
 import { type Generation, totalOf } from "./core/generations.ts";
 import { excessBytes } from "./core/quota.ts";
 import type { Errands } from "./errands.ts";
@@ -39,6 +40,7 @@ export type FreeingParts = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly log: WriteAheadLog;
+  readonly room: Pick<BlockRoom, "isShort" | "saw">;
   readonly groups: readonly Group[];
   readonly shardsOf: (group: Group) => readonly GroupShard[];
   /** The way to whoever leads it. */
@@ -124,6 +126,8 @@ export class GroupFreeing {
   async #shortenLog(group: Group): Promise<void> {
     const { log, groups, shardsOf } = this.#parts;
     if (group.logBytes <= group.quotaBytes * logQuotaShare) return;
+    // The checkpoint would wait for room, and keep its shard from the drops that make it.
+    if (this.#parts.room.isShort) return;
     const pin = log.pinnedBy();
     // Spare segments count too, and only writes would use them up.
     const spareBytes = group.logBytes - (pin?.bytes ?? 0);

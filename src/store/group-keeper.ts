@@ -8,7 +8,6 @@ import {
   type Cancel,
   type CodedError,
   type Disk,
-  type DiskSpace,
   isCodedError,
   settlesWithin,
   toError,
@@ -25,7 +24,6 @@ export type GroupKeeperParts = FreeingParts & {
   readonly disk: Disk;
   readonly dir: string;
   readonly watermarks: Watermarks;
-  readonly onSpace: (space: DiskSpace) => void;
 };
 
 const lookIntervalMs = 1_000;
@@ -165,7 +163,7 @@ export class GroupKeeper {
   async #lookAtVolume(): Promise<void> {
     const { disk, dir, watermarks, clock, logger } = this.#parts;
     const space = await disk.space(dir);
-    this.#parts.onSpace(space);
+    this.#parts.room.saw(space.freeBytes);
     this.#freeBytes = space.freeBytes;
     this.#totalBytes = space.totalBytes;
     const state = nextSpaceState(this.#space, space, watermarks);

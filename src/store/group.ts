@@ -64,6 +64,8 @@ const quotaVolumeShare = 0.8;
 const quotaBytesBlind = 1024 * 1024 * 1024;
 /** Blocks in memory are on the disk soon: no more of them than this part of the quota. */
 const bufferQuotaShare = 1 / 16;
+/** What waits for the log is stored whatever happens: no more than this part of the volume. */
+const pendingVolumeShare = 1 / 64;
 /** The state is judged anew when rows of this part of the quota have come: not for each row. */
 const judgeQuotaShare = 1 / 512;
 
@@ -114,7 +116,7 @@ export class Group {
   #moves = 0;
 
   constructor(parts: GroupParts, counters: Record<keyof typeof groupCounterHelp, number>) {
-    const { settings, volumeBytes, pendingBytesMax, log, clock, relieve } = parts;
+    const { settings, volumeBytes, log, clock, relieve } = parts;
     this.#parts = parts;
     this.counters = counters;
     this.name = settings.name;
@@ -129,6 +131,8 @@ export class Group {
     );
     this.slots = new WorkSlots(settings.workSlots);
     this.removalSlots = new WorkSlots(settings.workSlots);
+    const volumeShareBytes = Math.max(Math.floor(volumeBytes * pendingVolumeShare), 1024 * 1024);
+    const pendingBytesMax = Math.min(parts.pendingBytesMax, volumeShareBytes);
     const buffers = { writeBufferBytesMax: this.writeBufferBytesMax, pendingBytesMax };
     const more = (): CodedError | undefined =>
       parts.refusal() ?? this.quotaRefusal ?? this.ofMajority?.appends;

@@ -87,7 +87,7 @@ export class Groups {
       log: parts.log,
       dir: settings.dir,
       watermarks: settings.watermarks,
-      onSpace: ({ freeBytes }) => this.blockRoom.saw(freeBytes),
+      room: this.blockRoom,
       groups: this.list,
       shardsOf: (group) => this.shardsOf(group),
       frontOf: (log) => {

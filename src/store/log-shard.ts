@@ -321,7 +321,11 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
         for (const number of numbers) writer.u32(number);
       },
     });
-    await this.shard.checkpoint();
+    const hasNoRoom = this.generations.removeDroppedEarly(this.shard.checkpointUs);
+    const checkpoint = this.shard.checkpoint();
+    if (hasNoRoom)
+      checkpoint.catch(() => undefined); // the shard logged why
+    else await checkpoint;
     tellStore({ event: "generations_dropped", shard: this.number, generations: numbers });
   }
 

@@ -156,7 +156,9 @@ export class ShardOpener {
       };
       const replica = { stage, loadWriters: () => WriterTable.open(store) };
       const room = new MapRoom(member, database.name);
-      const map: MapShard = new MapShard(makeSlab(kv, left), room, isLocal ? undefined : replica);
+      const slab = makeSlab(kv, left);
+      slab.spareRoom(() => this.#parts.blockRoom.keepsReplay);
+      const map: MapShard = new MapShard(slab, room, isLocal ? undefined : replica);
       closer.own(map);
       await map.load();
       const shard = this.#makeShard(dir, store, map);

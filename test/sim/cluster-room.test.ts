@@ -1,6 +1,7 @@
 // Nodes of a simulated cluster run short of quota or volume (docs/decisions/101-room-of-a-majority.md).
 
 import { expect, test, vi } from "vitest";
+import { BlockRoom } from "../../src/store/block-room.ts";
 import { groupSettingsDefault } from "../../src/store/group.ts";
 import type { OnFull } from "../../src/store/operator-api.ts";
 import type { ClusterMachine } from "../support/cluster-machine.ts";
@@ -147,4 +148,27 @@ test("a replica without room for the slab of a rotation waits, and leaves the sh
   free();
   await clock.advance(2_000);
   expect(await three.values(c)).toHaveLength(300);
+});
+
+test("a replica whose blocks wait for room keeps what is dropped until its checkpoint", async () => {
+  const three = new ClusterThree("short");
+  const { a, b, c, clock } = three;
+  await three.start();
+  const { store } = nodeOf(a);
+  await three.append(a, "t", "old");
+  await clock.complete(store.rotate());
+  await clock.advance(1_000);
+  const firsts = () =>
+    [a, b, c].flatMap(({ kv }) => kv.paths.filter((path) => /g0+1\//.test(path)));
+  const before = firsts();
+  using short = vi.spyOn(BlockRoom.prototype, "isShort", "get").mockReturnValue(true);
+  using alone = vi.spyOn(BlockRoom.prototype, "mayWriteAlone").mockReturnValue(false);
+  for (let at = 0; at < 20; at++) await three.append(a, "t", "new", `p${at}`);
+  const dropped = store.dropUntil(Number.MAX_SAFE_INTEGER);
+  await clock.advance(2_000);
+  expect(alone).toHaveBeenCalled();
+  expect(firsts()).toEqual(before);
+  short.mockRestore();
+  await clock.complete(dropped);
+  expect(firsts().length).toBeLessThan(before.length);
 });

@@ -70,6 +70,7 @@ export class MapSlab {
   readonly #loads = new Map<string, Load>();
   #gathering: Cancel | undefined;
   #writing: Promise<void> | undefined;
+  #spares: (() => boolean) | undefined;
   #closed = false;
   /** A failure that no waiting mends: what it holds is in the log, nothing more is taken. */
   #failure: Error | undefined;
@@ -97,6 +98,11 @@ export class MapSlab {
   /** `listener` runs once, when only a start can mend the slab. */
   onFailure(listener: (error: Error) => void): void {
     this.#onFailure = listener;
+  }
+
+  /** While `spares` holds, no row is written twice: after a kill the store has most of a replay. */
+  spareRoom(spares: () => boolean): void {
+    this.#spares = spares;
   }
 
   set(row: Row): void {
@@ -317,10 +323,20 @@ export class MapSlab {
     const rows = [...this.#sealed.rows.values()];
     for (let at = 0; at < rows.length; at += batchKeysMax) {
       const taken = rows.slice(at, at + batchKeysMax);
-      await this.#kv.write((batch) => addRows(batch, taken));
+      const lacking = this.#spares?.() === true ? await this.#lacking(taken) : taken;
+      await this.#kv.write((batch) => addRows(batch, lacking));
       this.#written(taken);
     }
     this.#dropSealed();
+  }
+
+  /** Those that the store does not have in this very version. */
+  async #lacking(rows: readonly Row[]): Promise<readonly Row[]> {
+    const keys = rows.map(({ key }) => encodeMapKey(key));
+    const stored = await this.#kv.getMany(keys).catch(() => []); // all are written then
+    return rows.filter(
+      ({ timeUs, value }, at) => !(value && stored[at]?.equals(encodeMapValue(timeUs, value))),
+    );
   }
 
   #written(rows: readonly Row[]): void {

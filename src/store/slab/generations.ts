@@ -5,24 +5,21 @@
 // Invariants: only the newest generation is written; the table changes only by applied entries, or
 // where a slab cannot be read any more, and is saved by checkpoints; a folder that the saved table
 // does not name is an orphan and goes at the next start; a folder goes only after a checkpoint
-// without it. A damaged slab is mended when it is opened (slab-pair.ts); where even that fails it goes
-// to the quarantine.
+// without it, unless that has no room. A damaged slab is mended when it is opened (slab-pair.ts); where
+// even that fails it goes to the quarantine.
 
-import { assert, assertPresent, type Logger } from "../../base/index.ts";
+import { assert, assertPresent } from "../../base/index.ts";
 import type { KvBatch } from "../../kv/index.ts";
 import type { TtvRef } from "../api.ts";
-import type { BlockRoom } from "../block-room.ts";
 import { type Generation, type GenerationTable, totalOf } from "../core/generations.ts";
-import type { Lts, LtsSettings } from "../core/lts.ts";
+import type { Lts } from "../core/lts.ts";
 import { createLts, inheritLts, loadLts } from "../core/lts-start.ts";
 import type { LtsRecord } from "../core/lts-trie.ts";
 import type { MissingReason, MissingSpan } from "../core/missing.ts";
 import { isDamage } from "../damage-codes.ts";
 import { storeErrors } from "../errors.ts";
-import type { MendParts } from "../mending.ts";
-import type { RecoveryPoint, ShardStore } from "../shard-store.ts";
+import type { ShardStore } from "../shard-store.ts";
 import type { Ttv } from "../types.ts";
-import type { BlockReader } from "./block-reader.ts";
 import { CheckpointWaits } from "./checkpoint-waits.ts";
 import { DroppedSpans } from "./dropped-spans.ts";
 import { fetchFrom } from "./fetch.ts";
@@ -35,46 +32,17 @@ import {
   readProofs,
   tableRows,
 } from "./generation-rows.ts";
+import type { GenerationsParts } from "./generations-parts.ts";
 import { checkLayout, layoutName } from "./layouts.ts";
 import { LogSlab, type LogSlabSpan } from "./log-slab.ts";
-import type { OpenSlabs } from "./open-slabs.ts";
 import { Packs } from "./packs.ts";
 import { loadLtsOf } from "./slab-lts.ts";
 import type { SlabName } from "./slab-name.ts";
-import type { LostStream, SlabExpected, SlabPair, SlabProofs, VisitLogged } from "./slab-parts.ts";
+import type { LostStream, SlabExpected, SlabPair, SlabProofs } from "./slab-parts.ts";
 import { SlabShelf } from "./slab-shelf.ts";
 import { SlabSizes } from "./slab-sizes.ts";
-import type { SlabCounters, SlabStores } from "./slab-stores.ts";
+import type { SlabStores } from "./slab-stores.ts";
 import { SlabTrust } from "./slab-trust.ts";
-
-export type GenerationsParts = {
-  /** Folder of the shard: one folder per generation in it. */
-  readonly dir: string;
-  readonly kv: MendParts;
-  readonly reader: BlockReader;
-  readonly openSlabs: OpenSlabs;
-  readonly slabCounters?: SlabCounters;
-  readonly whenCopied?: (run: () => void) => void;
-  /** Folders of what is being copied from another replica. */
-  readonly staged?: () => Promise<readonly SlabName[]>;
-  /** How topics are learned: for generations that begin, and in the current one. */
-  readonly lts: () => LtsSettings;
-  readonly logger: Logger;
-  readonly phase: (name: string) => void;
-  readonly room: Pick<BlockRoom, "mayWrite">;
-  readonly onMemory: (deltaBytes: number) => void;
-  /** A block was sealed: the current generation has grown. */
-  readonly onSealed: (sizeBytes: number) => void;
-  /** A sealed slab was mended, or left the table because nothing helped: wants a checkpoint. */
-  readonly onSetAside: () => void;
-  /** Who has not passed these is to be told, whatever matched last. */
-  readonly onLost: (lost: readonly LostStream[]) => void;
-  /** A slab takes nothing more: the shard cannot go on. */
-  readonly onFailure: (error: Error) => void;
-  readonly recoveries: () => readonly RecoveryPoint[];
-  /** The TTVs that the log still has, for a slab that has lost some. */
-  readonly logged: (visit: VisitLogged) => Promise<void>;
-};
 
 /** First commit time there can be: position 0 is before everything. */
 const firstUs = 1;
@@ -278,6 +246,22 @@ export class Generations {
       if (generation?.toUs !== undefined) gone.push(this.#leave(generation, "expired"));
     }
     return gone;
+  }
+
+  /**
+   * Where the checkpoint behind a drop would wait for room, the folders go before it: those that were
+   * sealed by `checkpointUs`, which no start opens before it has replayed the drop. Not at a replica,
+   * which may learn of that later. False: it need not wait.
+   */
+  removeDroppedEarly(checkpointUs: number): boolean {
+    if (!this.#parts.room.isShort || this.#parts.kv.hasOthers === true) return false;
+    for (const number of this.#table.numbersIn("dropping")) {
+      const generation = this.#table.get(number);
+      const isSealed = (generation.toUs ?? Number.POSITIVE_INFINITY) <= checkpointUs;
+      if (!isSealed || this.#dropped.reasonOf(number) === "damaged") continue;
+      this.#shelf.discard(generation, "remove");
+    }
+    return true;
   }
 
   // -------------------------------------------------------------- applying
@@ -533,9 +517,11 @@ export class Generations {
       {
         loadLts: () => loadLtsOf(stores, this.#parts.lts()),
         ...handedOn,
-        // A checkpoint that gives room back may take the last.
-        mayWrite: (isAwaited) =>
-          room.mayWrite(isAwaited) || (isAwaited && this.#table.numbersIn("dropping").length > 0),
+        mayWrite: (isAwaited) => {
+          if (room.mayWrite(isAwaited)) return true;
+          const givesRoom = isAwaited && this.#table.numbersIn("dropping").length > 0;
+          return givesRoom && room.mayWriteAlone(this);
+        },
         onMemory: (deltaBytes) => {
           this.#memoryBytes += deltaBytes;
           onMemory(deltaBytes);

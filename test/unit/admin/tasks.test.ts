@@ -460,3 +460,19 @@ test("an evacuation, which a restart ends anyway, is begun and cancelled on a fu
   await clock.complete(tasks.cancelEvacuations());
   expect(doorway.isShut).toBe(false);
 });
+
+test("a close does not wait for ever for a step, and the next process goes on with it", async () => {
+  const { open, store, clock, pass } = machine();
+  let fail: (error: Error) => void = () => undefined;
+  store.operator.verify = () => new Promise((_, reject) => (fail = reject));
+  let tasks = await open();
+  tasks.begin(store);
+  const { id } = await clock.complete(tasks.start("verify", {}));
+  await pass(1_000);
+  await clock.complete(tasks.close(), 11_000);
+  // As the end of the store makes it.
+  fail(storeErrors.closed());
+  await pass(1_000);
+  tasks = await open();
+  expect(tasks.get(id).state).toBe("running");
+});

@@ -247,15 +247,17 @@ describe("no space", () => {
     await harness.close(log);
   });
 
-  test("is put off: of scarce room each segment takes an eighth", async () => {
+  test("is put off: a start takes little of scarce room, and no free segment", async () => {
     const mib = 2 ** 20;
-    const harness = new LogHarness({ settings: { segmentBytes: 8 * mib, zeroFillBytes: mib } });
-    harness.disk.setCapacity(5 * mib);
-    const log = await harness.open();
-    await harness.appendAll(log, recordsOf(1, 1, 5));
-    await harness.clock.advance(5_000);
-    expect([log.full, log.sizeBytes]).toEqual([false, mib]);
-    await harness.close(log);
+    const harness = new LogHarness({ settings: { segmentBytes: mib, zeroFillBytes: mib / 4 } });
+    harness.disk.setCapacity(6 * mib);
+    for (let index = 1; index <= 20; index++) {
+      const log = await harness.open();
+      await harness.appendAll(log, [makeRecord(1, index)]);
+      await harness.clock.advance(5_000);
+      await harness.close(log);
+    }
+    expect(harness.disk.freeBytes).toBeGreaterThan(3 * mib);
   });
 
   test("does not keep the log from opening, reading and closing", async () => {

@@ -54,7 +54,7 @@ export const log = group("The write-ahead log that makes acked messages durable.
     fallback: "true",
   }),
   pendingBytesMax: size({
-    doc: "Bytes queued and not yet synced at which publishes wait; progress of sessions goes on.",
+    doc: "Bytes not yet synced at which publishes wait, 1/64 of the volume at most; progress goes on.",
     reload: "restart",
     fallback: "32MiB",
     min: mib,
