@@ -49,7 +49,11 @@ export class Groups {
     this.blockRoom = new BlockRoom(parts.space, {
       ...parts,
       dir: settings.dir,
-      unwrittenBytes: () => this.list.reduce((sum, { gate }) => sum + gate.memoryBytes, 0),
+      unwrittenBytes: () => {
+        let sizeBytes = 0;
+        for (const { gate } of this.#groups.values()) sizeBytes += gate.memoryBytes;
+        return sizeBytes;
+      },
     });
     const named = settings.groups.some(({ name }) => name === groupSettingsDefault.name);
     const all = named ? settings.groups : [groupSettingsDefault, ...settings.groups];

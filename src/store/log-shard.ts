@@ -32,6 +32,7 @@ import type {
   WriterStamp,
 } from "./api.ts";
 import { AppliedAppends } from "./applied-appends.ts";
+import type { BlockRoom } from "./block-room.ts";
 import { tellStore } from "./channel.ts";
 import { CookedAppend, type CookingReign } from "./cooked-append.ts";
 import { CookedReleases, cookRun } from "./cooked-run.ts";
@@ -87,8 +88,7 @@ export type LogShardParts = {
   /** The state is another, later one: readers at the tail, which was at `tailUs`, are behind. */
   readonly onMoved: (tailUs: number) => void;
   readonly withRoom: WithRoom;
-  /** The volume may have no room for what is replayed. */
-  readonly keepsReplay: () => boolean;
+  readonly room: Pick<BlockRoom, "keepsReplay">;
   readonly interest: UseTable;
   readonly phase: (name: string) => void;
 };
@@ -482,7 +482,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
       });
     }
     if (this.generations.memoryBytes < replayMemoryBytesMax) return undefined;
-    return this.#parts.keepsReplay() ? undefined : this.generations.current.flush();
+    return this.#parts.room.keepsReplay ? undefined : this.generations.current.flush();
   }
 
   entriesLost(): void {

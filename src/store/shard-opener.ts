@@ -138,6 +138,7 @@ export class ShardOpener {
           this.#parts.slabCounters,
           (deltaBytes) => member.rowsChanged(deltaBytes),
           new MapCopier({ dir, ...this.#mendParts() }, this.#parts.mapCopySizes, found),
+          this.#parts.blockRoom,
         );
       let place = folder;
       const stage: StageMap = async (source) => {
@@ -156,9 +157,7 @@ export class ShardOpener {
       };
       const replica = { stage, loadWriters: () => WriterTable.open(store) };
       const room = new MapRoom(member, database.name);
-      const slab = makeSlab(kv, left);
-      slab.spareRoom(() => this.#parts.blockRoom.keepsReplay);
-      const map: MapShard = new MapShard(slab, room, isLocal ? undefined : replica);
+      const map: MapShard = new MapShard(makeSlab(kv, left), room, isLocal ? undefined : replica);
       closer.own(map);
       await map.load();
       const shard = this.#makeShard(dir, store, map);
@@ -281,7 +280,7 @@ export class ShardOpener {
       interest,
       phase,
       withRoom,
-      keepsReplay: () => this.#parts.blockRoom.keepsReplay,
+      room: this.#parts.blockRoom,
       load: () => withRoom(load),
       state: await load(),
       stage: (source, facts) =>

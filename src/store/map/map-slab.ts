@@ -18,6 +18,7 @@ import {
 import type { KvBatch } from "../../kv/index.ts";
 import type { MapEntry, MapPage } from "../api.ts";
 import { invalid } from "../arguments.ts";
+import type { BlockRoom } from "../block-room.ts";
 import { type CopyPage, readPage } from "../copies/copy-source.ts";
 import type { DurableKv } from "../durable-kv.ts";
 import { storeErrors } from "../errors.ts";
@@ -63,6 +64,7 @@ export class MapSlab {
   readonly #clock: Clock;
   readonly #onMemory: (deltaBytes: number) => void;
   readonly #copier: MapCopier | undefined;
+  readonly #room: Pick<BlockRoom, "keepsReplay"> | undefined;
   #overlay = new Overlay();
   #sealed = new Overlay();
   readonly #cache: RowCache;
@@ -70,7 +72,6 @@ export class MapSlab {
   readonly #loads = new Map<string, Load>();
   #gathering: Cancel | undefined;
   #writing: Promise<void> | undefined;
-  #spares: (() => boolean) | undefined;
   #closed = false;
   /** A failure that no waiting mends: what it holds is in the log, nothing more is taken. */
   #failure: Error | undefined;
@@ -83,12 +84,14 @@ export class MapSlab {
     counters: RowCacheCounters,
     onMemory: (deltaBytes: number) => void = () => undefined,
     copier?: MapCopier,
+    room?: Pick<BlockRoom, "keepsReplay">,
   ) {
     this.#kv = kv;
     this.#clock = clock;
     this.#cache = new RowCache(counters);
     this.#onMemory = onMemory;
     this.#copier = copier;
+    this.#room = room;
   }
 
   get isClosed(): boolean {
@@ -98,11 +101,6 @@ export class MapSlab {
   /** `listener` runs once, when only a start can mend the slab. */
   onFailure(listener: (error: Error) => void): void {
     this.#onFailure = listener;
-  }
-
-  /** While `spares` holds, no row is written twice: after a kill the store has most of a replay. */
-  spareRoom(spares: () => boolean): void {
-    this.#spares = spares;
   }
 
   set(row: Row): void {
@@ -323,14 +321,14 @@ export class MapSlab {
     const rows = [...this.#sealed.rows.values()];
     for (let at = 0; at < rows.length; at += batchKeysMax) {
       const taken = rows.slice(at, at + batchKeysMax);
-      const lacking = this.#spares?.() === true ? await this.#lacking(taken) : taken;
+      const lacking = this.#room?.keepsReplay === true ? await this.#lacking(taken) : taken;
       await this.#kv.write((batch) => addRows(batch, lacking));
       this.#written(taken);
     }
     this.#dropSealed();
   }
 
-  /** Those that the store does not have in this very version. */
+  /** Those that the store does not have in this very version: after a kill it has most of a replay. */
   async #lacking(rows: readonly Row[]): Promise<readonly Row[]> {
     const keys = rows.map(({ key }) => encodeMapKey(key));
     const stored = await this.#kv.getMany(keys).catch(() => []); // all are written then

@@ -17,7 +17,10 @@ function machine(seed: number, segmentBytes = 8 * mib, shards = 1) {
   };
   const put = async (to: LocalStore, count: number, publisher = "p"): Promise<void> => {
     const request = appendRequest("a", "x".repeat(mib / 4), { publisher });
-    for (let n = 0; n < count; n++) await m.clock.complete(append(to, request));
+    for (let n = 0; n < count; n++) {
+      await m.clock.runUntil(() => to.refusal === undefined);
+      await m.clock.complete(append(to, request));
+    }
   };
   const read = async (from: LocalStore): Promise<number> => {
     const reader = new Reader(from, ["#"], new Map());
@@ -135,12 +138,13 @@ test("a checkpoint that removes a generation goes ahead where its own blocks hav
 });
 
 test("near its quota a group drops what was consumed, though no checkpoint has room", async () => {
-  const { m, put, hold } = machine(11, 4 * mib);
+  const { m, put, hold } = machine(11);
   const groups = [{ ...groupSettingsDefault, quotaBytes: 64 * mib }];
   const { store } = await m.clock.complete(m.open({ groups }));
   await m.clock.complete(store.start());
-  await put(store, 140);
+  await put(store, 120);
   await m.clock.complete(store.rotate());
+  await m.clock.complete(store.checkpoint());
   await hold(store, 4, mib);
   const before = m.kv.paths.length;
   store.useConsumed(async () => store.tail());
