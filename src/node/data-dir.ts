@@ -72,6 +72,8 @@ export async function openDataDir(
     await disk.makeDir(path);
     const space = await disk.space(path);
     checkFileSystem(path, space, logger);
+    // To log and store a volume that tells no size is full for good.
+    if (space.totalBytes === 0) throw diskErrors.full({ path });
     const names = (await disk.list(path)).map(({ name }) => name);
     if (!names.includes(stampName) && !names.includes(copyName)) refuseForeign(path, names);
     refuseNewer(path, await readStamps(path, disk));

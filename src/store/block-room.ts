@@ -1,10 +1,11 @@
-// Whether blocks may go from memory into their slabs: only while the volume has room for all that wait.
+// Whether blocks may go from memory into their slabs: while the volume has room for all that wait.
 // A part of them would give nothing back, since the log keeps its segments until every shard is
-// checkpointed, and would take the room by which stores are opened and readers make progress.
+// checkpointed, and would take the room by which stores are opened and readers make progress. Two
+// checkpoints go ahead all the same: one that a start waits for, and one that removes a generation.
 //
-// Invariants: nothing is lost by waiting, for the log has it, and readers find it in memory; the write
-// buffer bounds it. What a start will replay is not known before its end, so it goes by the size of the
-// log. See docs/decisions/186-room-for-a-start.md.
+// Invariants: nothing is lost by waiting, for the log has it, and readers find it in memory. The
+// write buffer bounds what comes new, the log what a start replays.
+// See docs/decisions/186-room-for-a-start.md.
 
 import { type Clock, type Disk, type DiskSpace, type Logger, toError } from "../base/index.ts";
 import { writeBufferBytesOn } from "../kv/index.ts";

@@ -335,7 +335,7 @@ export class DurableKv {
     if (this.#closing !== undefined) return;
     const fields = { slab: this.path, reason: error.message };
     this.#parts.logger.error("store.slab_write_failed", fields);
-    this.#reopening ??= this.#reopen(delayMs, isCodedError(error, "KV_DISK_FULL")).finally(() => {
+    this.#reopening ??= this.#reopen(error, delayMs).finally(() => {
       this.#reopening = undefined;
     });
   }
@@ -348,8 +348,9 @@ export class DurableKv {
     this.#awaitsRoom = false;
   }
 
-  async #reopen(firstDelayMs: number, isFull: boolean): Promise<void> {
+  async #reopen(cause: Error, firstDelayMs: number): Promise<void> {
     const { driver, logger } = this.#parts;
+    const isFull = isCodedError(cause, "KV_DISK_FULL");
     if (isFull && this.#kv.hasRoomToOpen !== undefined) await this.#awaitRoom();
     await this.#kv.close().catch((error: unknown) => {
       // The store is broken already; that closing it fails too changes nothing.

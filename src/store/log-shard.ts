@@ -4,7 +4,7 @@
 // `#current`; they differ only while a rotation is on its way through the log.
 // Invariants: a topic's stream is decided while cooking and travels in the entry; evidence and
 // writer results are part of the same entry as their message; a directory goes only after the
-// checkpoint that no longer names it.
+// checkpoint that no longer names it, unless that has no room (`removeDroppedEarly`).
 
 import {
   assert,

@@ -137,8 +137,10 @@ export class ShardOpener {
           this.#mendParts().clock,
           this.#parts.slabCounters,
           (deltaBytes) => member.rowsChanged(deltaBytes),
-          new MapCopier({ dir, ...this.#mendParts() }, this.#parts.mapCopySizes, found),
-          this.#parts.blockRoom,
+          {
+            copier: new MapCopier({ dir, ...this.#mendParts() }, this.#parts.mapCopySizes, found),
+            room: this.#parts.blockRoom,
+          },
         );
       let place = folder;
       const stage: StageMap = async (source) => {

@@ -83,8 +83,7 @@ export class MapSlab {
     clock: Clock,
     counters: RowCacheCounters,
     onMemory: (deltaBytes: number) => void = () => undefined,
-    copier?: MapCopier,
-    room?: Pick<BlockRoom, "keepsReplay">,
+    { copier, room }: { copier?: MapCopier; room?: Pick<BlockRoom, "keepsReplay"> } = {},
   ) {
     this.#kv = kv;
     this.#clock = clock;

@@ -127,6 +127,12 @@ describe("on a full volume", () => {
     expect(world.events).toEqual(events);
   });
 
+  test("one that tells no size counts as such", async () => {
+    const world = machine();
+    world.disk.space = async () => ({ freeBytes: 0, totalBytes: 0, type: "ramfs" });
+    expect(await world.codeOf()).toContain("its volume has 0 B free");
+  });
+
   test("without a ballast the start is refused with the room it needs, and nothing is left", async () => {
     const world = await withFile("db", 1000);
     expect(await world.codeOf()).toBe(

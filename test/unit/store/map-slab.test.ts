@@ -113,7 +113,9 @@ test("a row that still waits while a copy is made is among the changes of the ne
   const changed = new Set<string>();
   const copier = { changed: (key: string) => changed.add(key), write: () => changed.clear() };
   const { clock, counters } = bench;
-  const slab = new MapSlab(await bench.openKv(), clock, counters, undefined, copier as never);
+  const slab = new MapSlab(await bench.openKv(), clock, counters, undefined, {
+    copier: copier as never,
+  });
   slab.set({ key: "k", timeUs: 1, value, isNew: false });
   await slab.copy({ index: 1, timeUs: 0 });
   await bench.run(slab.sync());
