@@ -359,7 +359,6 @@ export class SegmentPool {
       return this.#createNow(this.#starterBytes);
     }
     if (this.#ready === undefined) {
-      if (this.#full && this.#preparing === undefined) throw this.#noSpace();
       this.prepare();
       await this.#preparedSoon();
     }
@@ -433,7 +432,9 @@ export class SegmentPool {
     const { freeBytes } = await this.#components.disk.space(this.#dir);
     if (freeBytes >= 2 * segmentBytes) return { sizeBytes: segmentBytes, pace: this.#pace };
     const sizeBytes = Math.min(segmentBytes, Math.max(scarceBytes(freeBytes), this.#needBytes));
-    if (freeBytes < sizeBytes) throw diskErrors.full({ path: this.#dir });
+    // Ahead of need it is full sooner: what was taken by then has to find room.
+    const leastBytes = this.#needBytes > 0 ? sizeBytes : Math.min(segmentBytes, starterBytes);
+    if (freeBytes < leastBytes) throw diskErrors.full({ path: this.#dir });
     return { sizeBytes, pace: undefined };
   }
 

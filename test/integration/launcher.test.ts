@@ -322,7 +322,7 @@ describe("on a full volume", () => {
 
   test("a first start is refused with 4, the room it needs and what to do", () =>
     withTemporaryFolder(async (folder) => {
-      for (const freeBytes of [1000, 100_000, 250_000]) {
+      for (const freeBytes of [1000, 20_000, 60_000]) {
         const dataDir = join(folder, `data${freeBytes}`);
         const env = await volume(folder, freeBytes);
         const { exit, stderr } = await startRefused({ dataDir, env });

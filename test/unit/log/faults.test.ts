@@ -260,6 +260,19 @@ describe("no space", () => {
     expect(harness.disk.freeBytes).toBeGreaterThan(3 * mib);
   });
 
+  test("is told while there is room for what was taken, which needs no wait", async () => {
+    const mib = 2 ** 20;
+    const harness = new LogHarness({ settings: { segmentBytes: 8 * mib, zeroFillBytes: mib } });
+    harness.disk.setCapacity(3 * mib);
+    const log = await harness.open();
+    await harness.clock.advance(60_000);
+    expect(log.full).toBe(true);
+    for (let index = 1; index <= 10; index++) {
+      await harness.clock.complete(appendOne(log, makeRecord(1, index, Buffer.alloc(50_000))), 200);
+    }
+    await harness.close(log);
+  });
+
   test("does not keep the log from opening, reading and closing", async () => {
     const harness = new LogHarness();
     let log = await harness.open();
