@@ -58,6 +58,7 @@ const project = (name: string, timeoutMs: number) => ({
   test: {
     name,
     isolate: false,
+    setupFiles: ["test/support/forget-mocks.ts"],
     include: [`test/${name}/**/*.test.ts`],
     exclude: [...defaultExclude, ...(isLong ? [] : longOnly)],
     testTimeout: timeoutMs * longFactor,
