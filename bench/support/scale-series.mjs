@@ -13,21 +13,11 @@ const storeArgs = ["store", "-q", "1", "-P", "4", "-S", "1", "-t", "%RUN/%i", "-
 const replayArgs = ["replay", ...storeArgs.slice(1)];
 const four = ["-P", "4", "-S", "4", "-t", "%RUN/%i", "-f", "%RUN/%i"];
 const durable = ["pubsub", "-q", "1", "-c", "0", ...four];
-const spread = [
-  "pubsub",
-  "-q",
-  "1",
-  "-P",
-  "4",
-  "-S",
-  "4",
-  "-t",
-  "t/%i/%r",
-  "-f",
-  "t/%i/#",
-  "-R",
-  "1000",
+const spreadBelow = (root) => [
+  ...["pubsub", "-q", "1", "-P", "4", "-S", "4"],
+  ...["-t", `${root}/%r`, "-f", `${root}/#`, "-R", "1000"],
 ];
+const spread = spreadBelow("t/%i");
 /** Sessions made by one call: each is a connection for a moment. */
 const sessionsEach = 10 * thousand;
 const alikeTopic = "a/b/c/d/e/f/g/h/i/j";
@@ -59,12 +49,15 @@ function alikeFilter(nth) {
   return `${words.join("/")}/#`;
 }
 
-function ruleSettings(n, dir) {
-  const others = Array.from({ length: n - 1 }, (_, at) => `topic readwrite t/site-${at}/#`);
-  const file = resolve(dir, `rules-${n}`);
-  mkdirSync(dir, { recursive: true });
-  writeFileSync(file, [...others, "topic readwrite t/#", ""].join("\n"));
-  return ["authorization.sources=[rule_file]", `authorization.ruleFile=${file}`];
+/** Settings for `n` rules: `last`, which allows the load, behind others that do not. */
+function ruleSettings(otherOf, last) {
+  return (n, dir) => {
+    const others = Array.from({ length: n - 1 }, (_, at) => otherOf(at));
+    const file = resolve(dir, `rules-${n}`);
+    mkdirSync(dir, { recursive: true });
+    writeFileSync(file, [...others, last, ""].join("\n"));
+    return ["authorization.sources=[rule_file]", `authorization.ruleFile=${file}`];
+  };
 }
 
 /** `costs`: `{ name, args, same }`; `same` uses the run name of the (only) preparation. */
@@ -194,9 +187,26 @@ export const scaleSeries = [
     name: "rules",
     about: "rules of access that hold for each client, and 4,000 topics",
     points: decades(1, 10_000),
-    settings: ruleSettings,
+    settings: ruleSettings((at) => `topic readwrite t/site-${at}/#`, "topic readwrite t/#"),
     prepare: () => [],
     costs: () => [{ name: "clean 4x4", args: [...spread, "-n", "600000"] }],
+  },
+  {
+    name: "patterns",
+    about: "rules of access with the client's id in them",
+    points: decades(1, 100),
+    settings: ruleSettings(
+      (at) => `pattern readwrite t/%c/kind-${at}/#`,
+      "pattern write t/%c/#\ntopic read t/#",
+    ),
+    prepare: () => [],
+    costs: () => [
+      {
+        name: "clean 4x4, 4,000 topics",
+        args: [...spreadBelow("t/%RUN-p%i"), "-n", "600000"],
+      },
+      { name: "a connect with a filter", args: ["connect", "-f", "t/%i", "-S", "3000"] },
+    ],
   },
   {
     name: "changes",

@@ -2,8 +2,9 @@
 // one. Rights are asked for at publish, for wills when they are given and when they are published,
 // at subscribe, and again for each delivery, so that a right that was taken away ends at once.
 
+import type { Names } from "./acl/patterns.ts";
 import type { RightsService } from "./acl/rights-service.ts";
-import type { AccessAction, Grant, Names } from "./acl/rules.ts";
+import type { AccessAction, Grant } from "./acl/rules.ts";
 
 export type { AccessAction };
 

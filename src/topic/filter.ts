@@ -26,6 +26,9 @@ export type TopicFilter = {
   readonly [parsed]: true;
 };
 
+/** All that matching needs of a filter. */
+export type Levels = Pick<TopicFilter, "words">;
+
 /** A filter as it stands in SUBSCRIBE: of one session, or dealt out to a share group. */
 export type SubscriptionFilter = {
   readonly group: string | undefined;
@@ -123,7 +126,7 @@ export function filterTextMatches(text: string, topicWords: readonly string[]): 
 }
 
 /** True when every topic that `inner` matches is matched by `outer` too. */
-export function covers(outer: TopicFilter, inner: TopicFilter): boolean {
+export function covers(outer: Levels, inner: Levels): boolean {
   // At the root "#" asks for one level at least, like "+/#": written so, the walk below is exact.
   const wide = outer.words[0] === "#" ? rootHash : outer.words;
   const narrow = inner.words[0] === "#" ? rootHash : inner.words;

@@ -8,6 +8,7 @@ export {
   formatSubscriptionFilter,
   intersects,
   isSharedFilter,
+  type Levels,
   matches,
   parseSubscriptionFilter,
   parseTopicFilter,

@@ -6,7 +6,7 @@
 // A value under several matching filters is visited once for each: merging is the caller's.
 
 import { SlimMap } from "../base/index.ts";
-import type { TopicFilter } from "./filter.ts";
+import type { Levels, TopicFilter } from "./filter.ts";
 import { firstLevelOf, isDollarTopic, levelEnd, ownWord, splitTopic } from "./words.ts";
 
 type Node<V> = {
@@ -29,8 +29,6 @@ class Several<V> {
     this.values = new Set([one, other]);
   }
 }
-
-type Levels = Pick<TopicFilter, "words">;
 
 export type Visit<V> = (value: V) => void;
 
@@ -104,7 +102,7 @@ export class FilterTrie<V> {
   }
 
   /** The values of exactly this filter. */
-  valuesOf(filter: TopicFilter): readonly V[] {
+  valuesOf(filter: Levels): readonly V[] {
     const values: V[] = [];
     visitHeld(this.#heldBy(filter), (value) => values.push(value));
     return values;
@@ -121,7 +119,7 @@ export class FilterTrie<V> {
     return this.#heldBy(filter);
   }
 
-  #heldBy(filter: TopicFilter): Held<V> {
+  #heldBy(filter: Levels): Held<V> {
     const node = this.#pathOf(filter)?.at(-1);
     return isWide(filter) ? node?.below : node?.here;
   }
@@ -204,7 +202,7 @@ export class FilterTrie<V> {
     return node;
   }
 
-  #pathOf(filter: TopicFilter): Array<Node<V>> | undefined {
+  #pathOf(filter: Levels): Array<Node<V>> | undefined {
     const path = [this.#root];
     const end = pathLength(filter);
     for (let level = 0; level < end; level++) {

@@ -216,6 +216,7 @@ test("bench:scale runs the first point of every series", { timeout: 300_000 }, a
     "shards",
     "databases",
     "rules",
+    "patterns",
     "changes",
   ]);
 });

@@ -1,7 +1,9 @@
 import fc from "fast-check";
 import { expect, test } from "vitest";
+import { RuleAccess } from "../../src/broker/acl/rule-access.ts";
+import { parseRuleFile } from "../../src/broker/acl/rule-file.ts";
 import { ClientRules, type Rule } from "../../src/broker/acl/rules.ts";
-import { covers, topicAsFilter } from "../../src/topic/index.ts";
+import { covers, parseTopicFilter, topicAsFilter } from "../../src/topic/index.ts";
 import { amount } from "../support/amount.ts";
 import { filter, topic } from "../support/topic-arbitraries.ts";
 
@@ -14,7 +16,7 @@ const rule: fc.Arbitrary<Rule> = fc.record({
 test("a client may what some rule allows and none denies, as if each were asked in turn", () => {
   const lists = fc.array(fc.array(rule, { maxLength: 12 }), { maxLength: 3 });
   const property = fc.property(lists, fc.array(topic), (all, topics) => {
-    const rules = new ClientRules(all);
+    const rules = new ClientRules({ clientId: "c", user: undefined }, all, []);
     for (const name of topics) {
       for (const action of ["publish", "receive", "subscribe"] as const) {
         const other = action === "publish" ? "read" : "write";
@@ -29,4 +31,53 @@ test("a client may what some rule allows and none denies, as if each were asked 
     }
   });
   fc.assert(property, { numRuns: amount(100, 500, 10_000) });
+});
+
+const levels = (...words: string[]) =>
+  fc.array(fc.constantFrom(...words), { minLength: 1, maxLength: 3 });
+const filterOf = (...words: string[]) =>
+  fc.tuple(levels(...words), fc.constantFrom("", "/#")).map(([all, end]) => all.join("/") + end);
+const name = fc.constantFrom("a", "b", "$a", "%u", "", "+", "a/b");
+const pattern = fc.record({
+  access: fc.constantFrom("read", "write", "readwrite", "deny"),
+  text: filterOf("a", "$a", "+", "%c", "%u", "$%c", "%c%u", "%%c", "%ca"),
+});
+const asked = ["a", "b", "$a", "ab", "aa", "%a", "%u"];
+
+/** By the text alone, as docs/operating/security.md tells it. */
+function filledIn(text: string, isDenial: boolean, values: Record<string, string | undefined>) {
+  const isUsable = (value = "") => /^[^+#/]+$/.test(value);
+  const filled = text.replace(/%[cu]/g, (key) => (isUsable(values[key]) ? `${values[key]}` : "\0"));
+  const opens = filled.includes("\0") || (filled.startsWith("$") && !text.startsWith("$"));
+  return opens && !isDenial ? [] : [parseTopicFilter(filled.replace(/[^/]*\0[^/]*/g, "+"))];
+}
+
+test("patterns that all share say to a client what they would with its names written in", () => {
+  const question = fc.oneof(
+    fc.tuple(
+      fc.constantFrom("publish", "receive"),
+      levels(...asked).map((all) => all.join("/")),
+    ),
+    fc.tuple(fc.constant("subscribe" as const), filterOf(...asked, "+")),
+  );
+  const client = fc.record({ clientId: name, user: fc.option(name, { nil: undefined }) });
+  const questions = fc.array(fc.tuple(client, question), { minLength: 40, maxLength: 40 });
+  const property = fc.property(fc.array(pattern), questions, (patterns, all) => {
+    const rules = new RuleAccess({ hasLoginRights: false });
+    const lines = patterns.map(({ access, text }) => `pattern ${access} ${text}`);
+    rules.setRules("rule_file", parseRuleFile(lines.join("\n")));
+    for (const [who, [action, topic]] of all) {
+      const values = { "%c": who.clientId, "%u": who.user };
+      const said = patterns
+        .filter(({ access }) => access !== (action === "publish" ? "read" : "write"))
+        .filter(({ access, text }) =>
+          filledIn(text, access === "deny", values).some((one) =>
+            covers(one, parseTopicFilter(topic)),
+          ),
+        );
+      const may = said.length > 0 && said.every(({ access }) => access !== "deny");
+      expect(rules.authorize(action, who, topic)).toBe(may);
+    }
+  });
+  fc.assert(property, { numRuns: amount(200, 500, 10_000) });
 });

@@ -14,7 +14,8 @@ import type { BrokerCounters } from "../counters.ts";
 import { brokerErrors } from "../errors.ts";
 import { type HttpAsk, HttpService, type Unavailable } from "../http-service.ts";
 import type { LimitedLog } from "../limited-log.ts";
-import { type Grant, type Names, parseGrants } from "./rules.ts";
+import type { Names } from "./patterns.ts";
+import { type Grant, parseGrants } from "./rules.ts";
 
 export type RightsServiceSettings = {
   readonly ttlMs: number;

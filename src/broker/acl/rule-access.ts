@@ -1,12 +1,11 @@
 // Rules as the broker asks them: the sets in force (a file, the store), what came with a login and
 // what a service has told.
 // A set is swapped as a whole; the next question, of whomever, is answered by the new one.
-// What patterns come to for a client is kept while they stay the same: one broadcast would else make
-// that anew for all its subscribers.
 
 import type { AccessAction, AccessPort, Client } from "../access.ts";
+import type { Patterns } from "./patterns.ts";
 import type { RuleSet } from "./rule-file.ts";
-import { ClientRules, type Grant, type Rule, resolveGrant } from "./rules.ts";
+import { ClientRules, type Rule, resolveGrant } from "./rules.ts";
 
 export type RuleAccessSettings = {
   /**
@@ -28,7 +27,8 @@ type Known = {
 export class RuleAccess implements AccessPort {
   readonly #settings: RuleAccessSettings;
   readonly #sets = new Map<string, RuleSet>();
-  #clients = new WeakMap<Client, Known>();
+  readonly #clients = new WeakMap<Client, Known>();
+  #patterns: readonly Patterns[] = [];
   #version = 0;
 
   constructor(settings: RuleAccessSettings) {
@@ -41,10 +41,11 @@ export class RuleAccess implements AccessPort {
 
   /** `source` names what is replaced, such as `rule_file`. */
   setRules(source: string, rules: RuleSet): void {
-    const before = this.#sets.get(source)?.patterns ?? [];
     this.#sets.set(source, rules);
+    this.#patterns = [...this.#sets.values()]
+      .map((set) => set.patterns)
+      .filter(({ size }) => size > 0);
     this.#version++;
-    if (!areAlike(before, rules.patterns)) this.#clients = new WeakMap();
   }
 
   authorize(action: AccessAction, client: Client, topic: string): boolean {
@@ -68,21 +69,14 @@ export class RuleAccess implements AccessPort {
       lists.push((user === undefined ? set.anonymous : set.users.get(user)) ?? []);
       lists.push(set.clients.get(clientId) ?? []);
     }
-    const rules = new ClientRules(lists);
+    const rules = new ClientRules(client, lists, this.#patterns);
     this.#clients.set(client, { own, rules, version: this.#version });
     return rules;
   }
 
   #resolve(client: Client): readonly Rule[] {
     const { grants = [], served = [] } = client;
-    const patterns = [...this.#sets.values()].map((set) => set.patterns);
-    const all = [this.#settings.hasLoginRights ? grants : [], served, ...patterns].flat();
+    const all = this.#settings.hasLoginRights ? [...grants, ...served] : served;
     return all.map((grant) => resolveGrant(grant, client)).filter((rule) => rule !== undefined);
   }
-}
-
-function areAlike(some: readonly Grant[], others: readonly Grant[]): boolean {
-  const isAlike = ({ effect, access, filter }: Grant, at: number): boolean =>
-    others[at]?.effect === effect && others[at].access === access && others[at].filter === filter;
-  return some.length === others.length && some.every(isAlike);
 }

@@ -9,16 +9,11 @@
 // Besides: the headings `client ID`, `anonymous` and `everyone`. read, write, readwrite (when
 // nothing is said) and deny. A line that cannot be read refuses the whole file.
 
+import { splitTopic } from "../../topic/index.ts";
 import { brokerErrors } from "../errors.ts";
 import { atOnce, eachLine, type Slices } from "../slices.ts";
-import {
-  type Grant,
-  grantsMax,
-  hasPlaceholder,
-  type Rule,
-  resolveGrant,
-  ruleFilterFault,
-} from "./rules.ts";
+import { hasPlaceholder, Patterns } from "./patterns.ts";
+import { type Grant, grantsMax, type Rule, resolveGrant, ruleFilterFault } from "./rules.ts";
 
 /** Rules by whom they concern. */
 export type RuleSet = {
@@ -26,8 +21,7 @@ export type RuleSet = {
   readonly anonymous: readonly Rule[];
   readonly users: ReadonlyMap<string, readonly Rule[]>;
   readonly clients: ReadonlyMap<string, readonly Rule[]>;
-  /** With placeholders: resolved for each client. */
-  readonly patterns: readonly Grant[];
+  readonly patterns: Patterns;
 };
 
 export const noRules: RuleSet = {
@@ -35,7 +29,7 @@ export const noRules: RuleSet = {
   anonymous: [],
   users: new Map(),
   clients: new Map(),
-  patterns: [],
+  patterns: new Patterns(),
 };
 
 const fileBytesMax = 64 * 1024 * 1024;
@@ -62,7 +56,7 @@ class RuleReader {
   readonly #anonymous: Rule[] = [];
   readonly #users = new Map<string, Rule[]>();
   readonly #clients = new Map<string, Rule[]>();
-  readonly #patterns: Grant[] = [];
+  readonly #patterns = new Patterns();
   #section: Rule[] = this.#anonymous;
   #count = 0;
 
@@ -93,8 +87,9 @@ class RuleReader {
     const grant = grantOf(rest, number);
     this.#count++;
     if (this.#count > rulesMax) throw invalid(number, `more than ${rulesMax} rules`);
-    if (word === "pattern" && hasPlaceholder(grant)) {
-      this.#patterns.push(grant);
+    if (word === "pattern" && hasPlaceholder(grant.filter)) {
+      const { effect, access, filter } = grant;
+      this.#patterns.add({ effect, access, words: splitTopic(filter) });
       return;
     }
     // Without placeholders it is the same for all; in `topic` lines "%c" is a text like any other.

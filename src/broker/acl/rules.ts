@@ -2,10 +2,6 @@
 //
 // A deny that matches beats every allow; what no rule allows is denied. A subscription needs one rule
 // that covers all of its filter; denials of a part of it are kept at delivery.
-//
-// `%c` and `%u` stand for client id and user, literally: a value that holds `+`, `#`, `/` or NUL is
-// none of ours to put into a filter. Allowing rules then do not count for that client, denying ones
-// deny for every value. Nor does a value open the topics that begin with `$`, which `#` keeps shut too.
 
 import {
   covers,
@@ -16,6 +12,14 @@ import {
   topicLimitsWidest,
 } from "../../topic/index.ts";
 import { brokerErrors } from "../errors.ts";
+import {
+  fillIn,
+  type Names,
+  type Patterns,
+  placeholder,
+  type Values,
+  valuesOf,
+} from "./patterns.ts";
 import { RuleIndex, sayings } from "./rule-index.ts";
 
 /** `topic` is a filter for `subscribe`. */
@@ -35,9 +39,6 @@ export type Rule = Omit<Grant, "filter"> & { readonly filter: TopicFilter };
 export const grantsMax = 10_000;
 /** Each becomes up to a kilobyte that the client chooses: 1 MiB of them would be half a gigabyte. */
 const placeholdersMax = 2 * grantsMax;
-
-const placeholder = /%[cu]/g;
-const literal = /^[^+#/\0]+$/;
 
 /** Why `filter` cannot stand in a rule. */
 export function ruleFilterFault(filter: string): string | undefined {
@@ -83,34 +84,13 @@ function invalidRights(reason: string): Error {
   return brokerErrors.rulesInvalid({ what: "rights", line: 0, reason });
 }
 
-export type Names = { readonly clientId: string; readonly user: string | undefined };
-
 /** The rule as it holds for a client; undefined: it does not concern this one. */
-export function resolveGrant(grant: Grant, names: Names): Rule | undefined {
-  const { effect, access } = grant;
-  let isLost = false;
-  const text = grant.filter.replace(placeholder, (found) => {
-    const value = found === "%c" ? names.clientId : names.user;
-    if (value !== undefined && literal.test(value)) return value;
-    isLost = true;
-    return "+";
-  });
-  const gainsDollar = text.startsWith("$") && !grant.filter.startsWith("$");
-  if ((isLost || gainsDollar) && effect === "allow") return undefined;
-  const filter = isLost ? widened(text) : text;
-  if (topicFilterFault(filter) !== undefined) return undefined;
-  return { effect, access, filter: parseTopicFilter(filter) };
-}
-
-/** `dev-+` is no filter: the whole level varies. */
-function widened(text: string): string {
-  return splitTopic(text)
-    .map((level) => (level.includes("+") ? "+" : level))
-    .join("/");
-}
-
-export function hasPlaceholder({ filter }: Grant): boolean {
-  return filter.search(placeholder) >= 0;
+export function resolveGrant({ effect, access, filter }: Grant, names: Names): Rule | undefined {
+  const text = fillIn({ effect, access, words: splitTopic(filter) }, valuesOf(names))?.words.join(
+    "/",
+  );
+  if (text === undefined || topicFilterFault(text) !== undefined) return undefined;
+  return { effect, access, filter: parseTopicFilter(text) };
 }
 
 /** Longer topics are asked about each time: clients choose them, and would choose our memory. */
@@ -122,25 +102,29 @@ const indexes = new WeakMap<readonly Rule[], RuleIndex>();
 /** All rules that concern one client. */
 export class ClientRules {
   readonly #lists: ReadonlyArray<readonly Rule[]>;
+  readonly #patterns: readonly Patterns[];
+  readonly #values: Values;
   /** From its first message on. */
   #indexes: readonly RuleIndex[] | undefined;
   #lastTopic: string | undefined;
   #lastSaid = 0;
 
-  /** Lists may be shared by many clients. REQUIRES: nobody changes them. */
-  constructor(lists: ReadonlyArray<readonly Rule[]>) {
+  /** Lists and patterns may be shared by many clients. REQUIRES: nobody changes them. */
+  constructor(names: Names, lists: ReadonlyArray<readonly Rule[]>, patterns: readonly Patterns[]) {
+    this.#values = valuesOf(names);
+    this.#patterns = patterns;
     this.#lists = lists.filter((list) => list.length > 0);
   }
 
   may(action: AccessAction, topic: string): boolean {
-    const way = wayOf(action);
+    const { allow, deny } = wayOf(action);
     const said = this.#said(action, topic);
-    return (said & sayings.deny[way]) === 0 && (said & sayings.allow[way]) !== 0;
+    return (said & deny) === 0 && (said & allow) !== 0;
   }
 
   /** Whether a rule says no, which is more than that none says yes. */
   isDenied(action: AccessAction, topic: string): boolean {
-    return (this.#said(action, topic) & sayings.deny[wayOf(action)]) !== 0;
+    return (this.#said(action, topic) & wayOf(action).deny) !== 0;
   }
 
   #said(action: AccessAction, topic: string): number {
@@ -152,6 +136,7 @@ export class ClientRules {
     this.#indexes ??= this.#lists.map(indexOf);
     let said = 0;
     for (const index of this.#indexes) said |= index.saidOf(topic);
+    for (const patterns of this.#patterns) said |= patterns.saidOfTopic(this.#values, topic);
     this.#lastTopic = topic.length <= rememberedLengthMax ? topic : undefined;
     this.#lastSaid = said;
     return said;
@@ -165,12 +150,16 @@ export class ClientRules {
         if (covers(filter, inner)) said |= sayings[effect][access];
       }
     }
+    for (const patterns of this.#patterns) said |= patterns.saidOfFilter(this.#values, inner);
     return said;
   }
 }
 
-function wayOf(action: AccessAction): "read" | "write" {
-  return action === "publish" ? "write" : "read";
+const reading = { allow: sayings.allow.read, deny: sayings.deny.read };
+const writing = { allow: sayings.allow.write, deny: sayings.deny.write };
+
+function wayOf(action: AccessAction): { readonly allow: number; readonly deny: number } {
+  return action === "publish" ? writing : reading;
 }
 
 function indexOf(list: readonly Rule[]): RuleIndex {

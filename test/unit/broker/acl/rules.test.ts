@@ -1,4 +1,5 @@
 import { describe, expect, test, vi } from "vitest";
+import { Patterns } from "../../../../src/broker/acl/patterns.ts";
 import { RuleAccess } from "../../../../src/broker/acl/rule-access.ts";
 import { parseRuleFile } from "../../../../src/broker/acl/rule-file.ts";
 import { ClientRules, type Rule } from "../../../../src/broker/acl/rules.ts";
@@ -144,13 +145,12 @@ describe("rules", () => {
     expect(access.authorize("receive", alice, "d/phone")).toBe(may);
   });
 
-  test("new rules with the same patterns do not make a client's trie anew", () => {
-    const access = accessOf("pattern read d/%c\n");
-    access.authorize("receive", alice, "d/phone");
-    access.setRules("rule_file", parseRuleFile("pattern read d/%c\nuser bob\ntopic #\n"));
+  test("a client gets no trie for patterns, and no topic is held to each of them", () => {
+    const access = accessOf(Array.from({ length: 50 }, (_, n) => `pattern d/%c/${n}`).join("\n"));
     using adds = vi.spyOn(FilterTrie.prototype, "add");
-    expect(access.authorize("receive", alice, "d/phone")).toBe(true);
-    expect(adds).not.toHaveBeenCalled();
+    using walks = vi.spyOn(Patterns.prototype, "saidOfFilter");
+    expect(access.authorize("receive", alice, "d/phone/7")).toBe(true);
+    expect([adds.mock.calls, walks.mock.calls]).toEqual([[], []]);
   });
 
   test("rights of a login count beside the rules; a denial in either beats both", () => {
@@ -177,7 +177,7 @@ describe("rules", () => {
     const list = Array.from({ length: 1200 }, (_, n) => allowing(`t/${n}/+`));
     const moves = vi.spyOn(FilterTrie.prototype, "add");
     const counts = [0, 1, 2, 3].map(() => {
-      expect(new ClientRules([list]).may("publish", "t/1199/x")).toBe(true);
+      expect(new ClientRules(alice, [list], []).may("publish", "t/1199/x")).toBe(true);
       return moves.mock.calls.length;
     });
     moves.mockRestore();
@@ -186,7 +186,7 @@ describe("rules", () => {
 
   test("a rule of very many levels takes no room in a trie, and holds", () => {
     const deep = "level/".repeat(100);
-    const rules = new ClientRules([[allowing(`${deep}+`)]]);
+    const rules = new ClientRules(alice, [[allowing(`${deep}+`)]], []);
     const moves = vi.spyOn(FilterTrie.prototype, "add");
     const answers = [`${deep}x`, `${deep}x/y`].map((topic) => rules.may("publish", topic));
     expect([answers, moves.mock.calls]).toEqual([[true, false], []]);

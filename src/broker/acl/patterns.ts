@@ -1,0 +1,139 @@
+// Rules with `%c` and `%u`, which stand for client id and user (docs/decisions/187-shared-patterns.md).
+//
+// They stand for them literally: a value that holds `+`, `#`, `/` or NUL is none of ours to put into
+// a filter. Allowing rules then do not count for that client, denying ones deny for every value. Nor
+// does a value open the topics that begin with `$`, which `#` keeps shut too.
+
+import {
+  covers,
+  FilterTrie,
+  isDollarTopic,
+  type Levels,
+  levelEnd,
+  splitTopic,
+} from "../../topic/index.ts";
+import { sayings } from "./rule-index.ts";
+
+export type Names = { readonly clientId: string; readonly user: string | undefined };
+
+/** What `%c` and `%u` stand for; undefined: nothing that can stand in a filter. */
+export type Values = { readonly c: string | undefined; readonly u: string | undefined };
+
+type Pattern = Levels & {
+  readonly effect: keyof typeof sayings;
+  readonly access: keyof typeof sayings.allow;
+};
+
+export const placeholder = /%[cu]/g;
+const literal = /^[^+#/\0]+$/;
+
+type Outlined = Pattern & {
+  /** The levels that names fill in, in rising order. */
+  readonly blanks: readonly number[];
+  readonly says: number;
+};
+
+/** Those of one set of rules, for all clients: nothing is kept of any. */
+export class Patterns {
+  readonly #all: Outlined[] = [];
+  /** With `+` for each blank. An outline has one value, which so is its mark: all its patterns. */
+  readonly #byOutline = new FilterTrie<Outlined[]>();
+
+  get size(): number {
+    return this.#all.length;
+  }
+
+  /** REQUIRES: legal once its placeholders are filled in; nobody has asked yet. */
+  add({ effect, access, words }: Pattern): void {
+    const blanks = words.flatMap((word, level) => (hasPlaceholder(word) ? level : []));
+    const pattern = { effect, access, words, blanks, says: sayings[effect][access] };
+    this.#all.push(pattern);
+    const outline = { words: words.map((word) => (hasPlaceholder(word) ? "+" : word)) };
+    const [alike] = this.#byOutline.valuesOf(outline);
+    if (alike === undefined) this.#byOutline.add(outline, [pattern]);
+    else alike.push(pattern);
+  }
+
+  saidOfTopic(values: Values, topic: string): number {
+    if (isDollarTopic(topic)) return this.saidOfFilter(values, { words: splitTopic(topic) });
+    return this.#byOutline.foldMarks(topic, 0, (before, alike) => {
+      let said = before;
+      for (const pattern of alike as Outlined[]) {
+        if (fitsBlanks(pattern, values, topic)) said |= pattern.says;
+      }
+      return said;
+    });
+  }
+
+  saidOfFilter(values: Values, inner: Levels): number {
+    let said = 0;
+    const ask = (patterns: readonly Outlined[]): void => {
+      for (const pattern of patterns) {
+        const filter = fillIn(pattern, values);
+        if (filter && covers(filter, inner)) said |= pattern.says;
+      }
+    };
+    // What covers a filter matches its text. But `+` does not take `$`, and what fills a blank may.
+    if (isDollarTopic(inner.words[0] as string)) ask(this.#all);
+    else this.#byOutline.matchWords(inner.words, ask);
+    return said;
+  }
+}
+
+export function valuesOf({ clientId, user = "" }: Names): Values {
+  return {
+    c: literal.test(clientId) ? clientId : undefined,
+    u: literal.test(user) ? user : undefined,
+  };
+}
+
+export function hasPlaceholder(text: string): boolean {
+  return text.includes("%c") || text.includes("%u");
+}
+
+/** Its filter for this client; undefined: it does not concern this one. */
+export function fillIn({ effect, words }: Pattern, values: Values): Levels | undefined {
+  const filled = words.slice();
+  for (let level = 0; level < words.length; level++) {
+    const word = fillWord(words[level] as string, values);
+    if (word === undefined && effect === "allow") return undefined;
+    // `dev-+` is no filter: the whole level varies.
+    filled[level] = word ?? "+";
+  }
+  const gainsDollar = filled[0]?.startsWith("$") && !words[0]?.startsWith("$");
+  return gainsDollar && effect === "allow" ? undefined : { words: filled };
+}
+
+/** As `fillIn` would have it, in the text itself. REQUIRES: its outline matches the topic. */
+function fitsBlanks({ effect, words, blanks }: Outlined, values: Values, topic: string): boolean {
+  let level = 0;
+  let from = 0;
+  for (const blank of blanks) {
+    for (; level < blank; level++) from = levelEnd(topic, from) + 1;
+    const word = fillWord(words[blank] as string, values);
+    if (word === undefined ? effect === "allow" : !isLevelAt(topic, from, word)) return false;
+  }
+  return true;
+}
+
+function isLevelAt(topic: string, from: number, word: string): boolean {
+  const end = from + word.length;
+  return topic.startsWith(word, from) && (end === topic.length || topic[end] === "/");
+}
+
+/** Undefined: a value is missing. */
+function fillWord(word: string, { c, u }: Values): string | undefined {
+  if (word === "%c") return c;
+  if (word === "%u") return u;
+  let filled = "";
+  let from = 0;
+  for (let at = word.indexOf("%"); at >= 0; at = word.indexOf("%", at + 1)) {
+    const letter = word[at + 1];
+    if (letter !== "c" && letter !== "u") continue;
+    const value = letter === "c" ? c : u;
+    if (value === undefined) return undefined;
+    filled += word.slice(from, at) + value;
+    from = at + 2;
+  }
+  return filled + word.slice(from);
+}
