@@ -46,8 +46,8 @@ const results = fileURLToPath(new URL("results", import.meta.url));
 const wanted = wantedBy(values.only, peerScenarios);
 const root = await workDir(values.dir);
 const lines = [];
-/** Of brokers that run on Node. */
-const warmMs = 6000;
+/** Of brokers that run on Node: the compiler shares their core, and a new node writes its ballast. */
+const warmMs = 7000 * seconds;
 /** Runs of Flagstone with faults, also those that warm up. */
 const wrongRuns = [];
 let runNumber = 0;
@@ -114,21 +114,22 @@ async function runOnce(scenario, broker, core, count, call = measuredCall) {
 async function countFor(scenario, broker, core) {
   const { countMin } = scenario;
   if (isSmoke) return Math.min(countMin, smokeCountMax);
-  const warm = await runOnce(scenario, broker, core, countMin);
-  if (scenario.warmCount !== undefined && broker.metricsPort !== undefined) {
-    await runOnce(scenario, broker, core, scenario.warmCount);
-  }
-  // A compiler that shares the one core with the broker takes seconds to finish.
+  let rate = 0;
+  const countOf = (runS) => {
+    if (scenario.ratePinned !== undefined || scenario.countMax === countMin) return countMin;
+    return Math.min(countMax, Math.max(countMin, Math.round(rate * runS)));
+  };
+  const warmWith = async (count) => {
+    const found = await runOnce(scenario, broker, core, count);
+    rate = Math.max(rate, found[scenario.name][scenario.countRate ?? scenario.rate]);
+  };
+  await warmWith(countMin);
   const isOnNode = broker.name !== "mosquitto" && broker.name !== "nats";
   const warmAtMs = performance.now() + (isOnNode ? (scenario.warmMs ?? warmMs) : 0);
-  while (performance.now() < warmAtMs) await runOnce(scenario, broker, core, countMin);
-  if (scenario.ratePinned !== undefined) return scenario.ratePinned * (seconds + 1);
-  if (scenario.countMax === countMin) return countMin;
-  const field = scenario.countRate ?? scenario.rate;
-  const middle = Math.max(countMin, Math.round((warm[scenario.name][field] * seconds) / 3));
-  const again = await runOnce(scenario, broker, core, middle);
-  const rate = Math.max(warm[scenario.name][field], again[scenario.name][field]);
-  return Math.min(countMax, Math.max(countMin, Math.round(rate * seconds)));
+  // Short runs never reach a checkpoint or the end of a segment, and leave that code cold.
+  do await warmWith(countOf(isOnNode ? seconds : seconds / 3));
+  while (performance.now() < warmAtMs);
+  return scenario.ratePinned === undefined ? countOf(seconds) : scenario.ratePinned * (seconds + 1);
 }
 
 function report(scenario, broker, place, found, profile) {

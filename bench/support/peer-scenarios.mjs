@@ -3,8 +3,8 @@
 //
 // `rate` names the field of mqttload's result that counts; `atLeast` is the ratio that Flagstone is to
 // reach, to which peer, and by which scenario of that peer where it is another one; `atMost` bounds
-// figures of Flagstone's own. `countMax` keeps a run of a slow peer short; `warmCount` is of one more
-// run in Flagstone's warm-up. `restsFirst`: it begins when the broker has finished with the one before.
+// figures of Flagstone's own. `countMax` keeps a run of a slow peer short.
+// `restsFirst`: it begins when the broker has finished with the one before.
 // `resumes`: each connection has to find its session.
 
 const pairs = ["-P", "4", "-S", "4"];
@@ -102,8 +102,6 @@ export const peerScenarios = [
       about: "store of 1 KiB",
       atLeast: { ratio: 1.5, peer: "mosquitto" },
       countMin: 10_000,
-      // The first 400 MiB of a new data directory go beside the zeros that its log is made of.
-      warmCount: 400_000,
     },
     replay: { about: "replay of that", atLeast: { ratio: 3, peer: "mosquitto" } },
   }),
