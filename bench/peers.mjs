@@ -47,7 +47,7 @@ const wanted = wantedBy(values.only, peerScenarios);
 const root = await workDir(values.dir);
 const lines = [];
 /** Of brokers that run on Node: the compiler shares their core, and a new node writes its ballast. */
-const warmMs = 7000 * seconds;
+const warmMs = 14_000;
 /** Runs of Flagstone with faults, also those that warm up. */
 const wrongRuns = [];
 let runNumber = 0;
@@ -115,8 +115,9 @@ async function countFor(scenario, broker, core) {
   const { countMin } = scenario;
   if (isSmoke) return Math.min(countMin, smokeCountMax);
   let rate = 0;
+  const isSized = scenario.ratePinned === undefined && scenario.countMax !== countMin;
   const countOf = (runS) => {
-    if (scenario.ratePinned !== undefined || scenario.countMax === countMin) return countMin;
+    if (!isSized) return countMin;
     return Math.min(countMax, Math.max(countMin, Math.round(rate * runS)));
   };
   const warmWith = async (count) => {
@@ -125,10 +126,13 @@ async function countFor(scenario, broker, core) {
   };
   await warmWith(countMin);
   const isOnNode = broker.name !== "mosquitto" && broker.name !== "nats";
-  const warmAtMs = performance.now() + (isOnNode ? (scenario.warmMs ?? warmMs) : 0);
-  // Short runs never reach a checkpoint or the end of a segment, and leave that code cold.
-  do await warmWith(countOf(isOnNode ? seconds : seconds / 3));
-  while (performance.now() < warmAtMs);
+  if (isOnNode) {
+    // Short runs never reach a checkpoint or the end of a segment, and leave that code cold.
+    const warmAtMs = performance.now() + warmMs;
+    while (performance.now() < warmAtMs) await warmWith(countOf(seconds));
+  } else if (isSized) {
+    await warmWith(countOf(seconds / 3));
+  }
   return scenario.ratePinned === undefined ? countOf(seconds) : scenario.ratePinned * (seconds + 1);
 }
 

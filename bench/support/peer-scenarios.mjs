@@ -163,8 +163,6 @@ export const peerScenarios = [
     rate: "recv_per_s",
     countMin: 10_000,
     ratePinned: 5000,
-    // The disk is to be idle: ten seconds behind its first start a node writes its ballast.
-    warmMs: 14_000,
     atMost: [
       { figure: "p99", us: 2000 },
       { figure: "p999", us: 10_000 },

@@ -26,6 +26,8 @@ type Pattern = Levels & {
 
 export const placeholder = /%[cu]/g;
 const literal = /^[^+#/\0]+$/;
+/** Of a topic in which each pattern looks for its levels by itself. */
+const unsplitLengthMax = 256;
 
 type Outlined = Pattern & {
   /** The levels that names fill in, in rising order. */
@@ -35,19 +37,17 @@ type Outlined = Pattern & {
 
 /** Those of one set of rules, for all clients: nothing is kept of any. */
 export class Patterns {
-  readonly #all: Outlined[] = [];
   /** With `+` for each blank. An outline has one value, which so is its mark: all its patterns. */
   readonly #byOutline = new FilterTrie<Outlined[]>();
 
-  get size(): number {
-    return this.#all.length;
+  get isEmpty(): boolean {
+    return this.#byOutline.filterCount === 0;
   }
 
   /** REQUIRES: legal once its placeholders are filled in; nobody has asked yet. */
   add({ effect, access, words }: Pattern): void {
     const blanks = words.flatMap((word, level) => (hasPlaceholder(word) ? level : []));
     const pattern = { effect, access, words, blanks, says: sayings[effect][access] };
-    this.#all.push(pattern);
     const outline = { words: words.map((word) => (hasPlaceholder(word) ? "+" : word)) };
     const [alike] = this.#byOutline.valuesOf(outline);
     if (alike === undefined) this.#byOutline.add(outline, [pattern]);
@@ -55,7 +55,9 @@ export class Patterns {
   }
 
   saidOfTopic(values: Values, topic: string): number {
-    if (isDollarTopic(topic)) return this.saidOfFilter(values, { words: splitTopic(topic) });
+    if (isDollarTopic(topic) || topic.length > unsplitLengthMax) {
+      return this.saidOfFilter(values, { words: splitTopic(topic) });
+    }
     return this.#byOutline.foldMarks(topic, 0, (before, alike) => {
       let said = before;
       for (const pattern of alike as Outlined[]) {
@@ -73,14 +75,16 @@ export class Patterns {
         if (filter && covers(filter, inner)) said |= pattern.says;
       }
     };
-    // What covers a filter matches its text. But `+` does not take `$`, and what fills a blank may.
-    if (isDollarTopic(inner.words[0] as string)) ask(this.#all);
-    else this.#byOutline.matchWords(inner.words, ask);
+    // What covers a filter matches its text.
+    this.#byOutline.matchWords(inner.words, ask);
+    // `+` does not take `$`, and what fills a blank may.
+    const [first = "", ...rest] = inner.words;
+    if (isDollarTopic(first)) this.#byOutline.matchWords(["+", ...rest], ask);
     return said;
   }
 }
 
-export function valuesOf({ clientId, user = "" }: Names): Values {
+export function usableValues({ clientId, user = "" }: Names): Values {
   return {
     c: literal.test(clientId) ? clientId : undefined,
     u: literal.test(user) ? user : undefined,

@@ -3,7 +3,7 @@
 // A set is swapped as a whole; the next question, of whomever, is answered by the new one.
 
 import type { AccessAction, AccessPort, Client } from "../access.ts";
-import type { Patterns } from "./patterns.ts";
+import { type Patterns, usableValues } from "./patterns.ts";
 import type { RuleSet } from "./rule-file.ts";
 import { ClientRules, type Rule, resolveGrant } from "./rules.ts";
 
@@ -44,7 +44,7 @@ export class RuleAccess implements AccessPort {
     this.#sets.set(source, rules);
     this.#patterns = [...this.#sets.values()]
       .map((set) => set.patterns)
-      .filter(({ size }) => size > 0);
+      .filter(({ isEmpty }) => !isEmpty);
     this.#version++;
   }
 
@@ -77,6 +77,7 @@ export class RuleAccess implements AccessPort {
   #resolve(client: Client): readonly Rule[] {
     const { grants = [], served = [] } = client;
     const all = this.#settings.hasLoginRights ? [...grants, ...served] : served;
-    return all.map((grant) => resolveGrant(grant, client)).filter((rule) => rule !== undefined);
+    const values = usableValues(client);
+    return all.map((grant) => resolveGrant(grant, values)).filter((rule) => rule !== undefined);
   }
 }

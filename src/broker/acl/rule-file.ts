@@ -126,7 +126,7 @@ function grantOf(rest: string, number: number): Grant {
 
 function resolveLiteral(grant: Grant): Rule {
   // Substituting "%c" for itself leaves the text as it stands.
-  const rule = resolveGrant(grant, { clientId: "%c", user: "%u" });
+  const rule = resolveGrant(grant, { c: "%c", u: "%u" });
   return rule as Rule;
 }
 

@@ -14,11 +14,12 @@ import {
 import { brokerErrors } from "../errors.ts";
 import {
   fillIn,
+  hasPlaceholder,
   type Names,
   type Patterns,
   placeholder,
+  usableValues,
   type Values,
-  valuesOf,
 } from "./patterns.ts";
 import { RuleIndex, sayings } from "./rule-index.ts";
 
@@ -85,10 +86,10 @@ function invalidRights(reason: string): Error {
 }
 
 /** The rule as it holds for a client; undefined: it does not concern this one. */
-export function resolveGrant({ effect, access, filter }: Grant, names: Names): Rule | undefined {
-  const text = fillIn({ effect, access, words: splitTopic(filter) }, valuesOf(names))?.words.join(
-    "/",
-  );
+export function resolveGrant({ effect, access, filter }: Grant, values: Values): Rule | undefined {
+  const text = hasPlaceholder(filter)
+    ? fillIn({ effect, access, words: splitTopic(filter) }, values)?.words.join("/")
+    : filter;
   if (text === undefined || topicFilterFault(text) !== undefined) return undefined;
   return { effect, access, filter: parseTopicFilter(text) };
 }
@@ -111,7 +112,7 @@ export class ClientRules {
 
   /** Lists and patterns may be shared by many clients. REQUIRES: nobody changes them. */
   constructor(names: Names, lists: ReadonlyArray<readonly Rule[]>, patterns: readonly Patterns[]) {
-    this.#values = valuesOf(names);
+    this.#values = usableValues(names);
     this.#patterns = patterns;
     this.#lists = lists.filter((list) => list.length > 0);
   }

@@ -1,5 +1,4 @@
 import { describe, expect, test, vi } from "vitest";
-import { Patterns } from "../../../../src/broker/acl/patterns.ts";
 import { RuleAccess } from "../../../../src/broker/acl/rule-access.ts";
 import { parseRuleFile } from "../../../../src/broker/acl/rule-file.ts";
 import { ClientRules, type Rule } from "../../../../src/broker/acl/rules.ts";
@@ -145,12 +144,25 @@ describe("rules", () => {
     expect(access.authorize("receive", alice, "d/phone")).toBe(may);
   });
 
-  test("a client gets no trie for patterns, and no topic is held to each of them", () => {
-    const access = accessOf(Array.from({ length: 50 }, (_, n) => `pattern d/%c/${n}`).join("\n"));
+  test("a client gets no trie for patterns", () => {
+    const access = accessOf("pattern d/%c/7");
     using adds = vi.spyOn(FilterTrie.prototype, "add");
-    using walks = vi.spyOn(Patterns.prototype, "saidOfFilter");
     expect(access.authorize("receive", alice, "d/phone/7")).toBe(true);
-    expect([adds.mock.calls, walks.mock.calls]).toEqual([[], []]);
+    expect(adds).not.toHaveBeenCalled();
+  });
+
+  test.each([
+    ["plain", "d"],
+    ["reserved", "$d"],
+    ["long", "d".repeat(300)],
+  ])("a %s topic is held only to the patterns that could match it", (_, root) => {
+    const lines = Array.from({ length: 50 }, (_, n) => `pattern ${root}/%c/${n}`);
+    const { patterns } = parseRuleFile(lines.join("\n"));
+    const readId = vi.fn(() => "phone");
+    const values = Object.defineProperty({ c: "", u: "" }, "c", { get: readId });
+    expect(patterns.saidOfTopic(values, `${root}/phone/7`)).not.toBe(0);
+    // Once for each of its levels at most.
+    expect(readId.mock.calls.length).toBeLessThanOrEqual(3);
   });
 
   test("rights of a login count beside the rules; a denial in either beats both", () => {
