@@ -16,7 +16,7 @@ const rule: fc.Arbitrary<Rule> = fc.record({
 test("a client may what some rule allows and none denies, as if each were asked in turn", () => {
   const lists = fc.array(fc.array(rule, { maxLength: 12 }), { maxLength: 3 });
   const property = fc.property(lists, fc.array(topic), (all, topics) => {
-    const rules = new ClientRules({ clientId: "c", user: undefined }, all, []);
+    const rules = new ClientRules({ c: "c", u: undefined }, all, []);
     for (const name of topics) {
       for (const action of ["publish", "receive", "subscribe"] as const) {
         const other = action === "publish" ? "read" : "write";

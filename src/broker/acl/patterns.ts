@@ -75,11 +75,11 @@ export class Patterns {
         if (filter && covers(filter, inner)) said |= pattern.says;
       }
     };
+    const { words } = inner;
     // What covers a filter matches its text.
-    this.#byOutline.matchWords(inner.words, ask);
+    this.#byOutline.matchWords(words, ask);
     // `+` does not take `$`, and what fills a blank may.
-    const [first = "", ...rest] = inner.words;
-    if (isDollarTopic(first)) this.#byOutline.matchWords(["+", ...rest], ask);
+    if (isDollarTopic(words[0] ?? "")) this.#byOutline.matchWords(["+", ...words.slice(1)], ask);
     return said;
   }
 }

@@ -3,7 +3,7 @@
 // A set is swapped as a whole; the next question, of whomever, is answered by the new one.
 
 import type { AccessAction, AccessPort, Client } from "../access.ts";
-import { type Patterns, usableValues } from "./patterns.ts";
+import { type Patterns, usableValues, type Values } from "./patterns.ts";
 import type { RuleSet } from "./rule-file.ts";
 import { ClientRules, type Rule, resolveGrant } from "./rules.ts";
 
@@ -62,22 +62,22 @@ export class RuleAccess implements AccessPort {
     const known = this.#clients.get(client);
     if (known?.version === this.#version) return known.rules;
     const { clientId, user } = client;
-    const own = known?.own ?? this.#resolve(client);
+    const values = usableValues(client);
+    const own = known?.own ?? this.#resolve(client, values);
     const lists = [own];
     for (const set of this.#sets.values()) {
       lists.push(set.everyone);
       lists.push((user === undefined ? set.anonymous : set.users.get(user)) ?? []);
       lists.push(set.clients.get(clientId) ?? []);
     }
-    const rules = new ClientRules(client, lists, this.#patterns);
+    const rules = new ClientRules(values, lists, this.#patterns);
     this.#clients.set(client, { own, rules, version: this.#version });
     return rules;
   }
 
-  #resolve(client: Client): readonly Rule[] {
+  #resolve(client: Client, values: Values): readonly Rule[] {
     const { grants = [], served = [] } = client;
     const all = this.#settings.hasLoginRights ? [...grants, ...served] : served;
-    const values = usableValues(client);
     return all.map((grant) => resolveGrant(grant, values)).filter((rule) => rule !== undefined);
   }
 }

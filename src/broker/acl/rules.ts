@@ -12,15 +12,7 @@ import {
   topicLimitsWidest,
 } from "../../topic/index.ts";
 import { brokerErrors } from "../errors.ts";
-import {
-  fillIn,
-  hasPlaceholder,
-  type Names,
-  type Patterns,
-  placeholder,
-  usableValues,
-  type Values,
-} from "./patterns.ts";
+import { fillIn, hasPlaceholder, type Patterns, placeholder, type Values } from "./patterns.ts";
 import { RuleIndex, sayings } from "./rule-index.ts";
 
 /** `topic` is a filter for `subscribe`. */
@@ -111,8 +103,12 @@ export class ClientRules {
   #lastSaid = 0;
 
   /** Lists and patterns may be shared by many clients. REQUIRES: nobody changes them. */
-  constructor(names: Names, lists: ReadonlyArray<readonly Rule[]>, patterns: readonly Patterns[]) {
-    this.#values = usableValues(names);
+  constructor(
+    values: Values,
+    lists: ReadonlyArray<readonly Rule[]>,
+    patterns: readonly Patterns[],
+  ) {
+    this.#values = values;
     this.#patterns = patterns;
     this.#lists = lists.filter((list) => list.length > 0);
   }

@@ -30,6 +30,7 @@ pattern deny devices/%c/down/secret
 
 const nobody: Client = { clientId: "x", user: undefined };
 const alice: Client = { clientId: "phone", user: "alice" };
+const noValues = { c: undefined, u: undefined };
 
 function accessOf(rules = text, hasLoginRights = false): RuleAccess {
   const access = new RuleAccess({ hasLoginRights });
@@ -189,7 +190,7 @@ describe("rules", () => {
     const list = Array.from({ length: 1200 }, (_, n) => allowing(`t/${n}/+`));
     const moves = vi.spyOn(FilterTrie.prototype, "add");
     const counts = [0, 1, 2, 3].map(() => {
-      expect(new ClientRules(alice, [list], []).may("publish", "t/1199/x")).toBe(true);
+      expect(new ClientRules(noValues, [list], []).may("publish", "t/1199/x")).toBe(true);
       return moves.mock.calls.length;
     });
     moves.mockRestore();
@@ -198,7 +199,7 @@ describe("rules", () => {
 
   test("a rule of very many levels takes no room in a trie, and holds", () => {
     const deep = "level/".repeat(100);
-    const rules = new ClientRules(alice, [[allowing(`${deep}+`)]], []);
+    const rules = new ClientRules(noValues, [[allowing(`${deep}+`)]], []);
     const moves = vi.spyOn(FilterTrie.prototype, "add");
     const answers = [`${deep}x`, `${deep}x/y`].map((topic) => rules.may("publish", topic));
     expect([answers, moves.mock.calls]).toEqual([[true, false], []]);
