@@ -46,10 +46,15 @@ const asked = ["a", "b", "$a", "ab", "aa", "%a", "%u"];
 
 /** By the text alone, as docs/operating/security.md tells it. */
 function filledIn(text: string, isDenial: boolean, values: Record<string, string | undefined>) {
-  const isUsable = (value = "") => /^[^+#/]+$/.test(value);
-  const filled = text.replace(/%[cu]/g, (key) => (isUsable(values[key]) ? `${values[key]}` : "\0"));
-  const opens = filled.includes("\0") || (filled.startsWith("$") && !text.startsWith("$"));
-  return opens && !isDenial ? [] : [parseTopicFilter(filled.replace(/[^/]*\0[^/]*/g, "+"))];
+  const usables = isDenial ? [/^[^+#/]+$/, /^[^+#]+$/] : [/^[^+#/]+$/];
+  return usables.flatMap((usable) => {
+    const fill = (key: string) => (usable.test(values[key] ?? "") ? `${values[key]}` : "\0");
+    const filled = text.replace(/%[cu]/g, fill);
+    const opens = filled.includes("\0") || (filled.startsWith("$") && !text.startsWith("$"));
+    const levels = text.split("/").map((level) => level.replace(/%[cu]/g, fill));
+    const wide = levels.map((level) => (level.includes("\0") ? "+" : level)).join("/");
+    return opens && !isDenial ? [] : [parseTopicFilter(wide)];
+  });
 }
 
 test("patterns that all share say to a client what they would with its names written in", () => {

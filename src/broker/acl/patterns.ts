@@ -2,7 +2,8 @@
 //
 // They stand for them literally: a value that holds `+`, `#`, `/` or NUL is none of ours to put into
 // a filter. Allowing rules then do not count for that client, denying ones deny for every value. Nor
-// does a value open the topics that begin with `$`, which `#` keeps shut too.
+// does a value open the topics that begin with `$`, which `#` keeps shut too. `+` is one level and a
+// name with `/` several: what is denied to such a name is written out for it too (rule-access.ts).
 
 import {
   covers,
@@ -89,6 +90,13 @@ export function usableValues({ clientId, user = "" }: Names): Values {
     c: literal.test(clientId) ? clientId : undefined,
     u: literal.test(user) ? user : undefined,
   };
+}
+
+/** With the names that span levels too, for denials alone. Undefined: the client has none such. */
+export function spanningValues({ clientId, user = "" }: Names): Values | undefined {
+  if (!clientId.includes("/") && !user.includes("/")) return undefined;
+  const usable = (name: string) => (literal.test(name.replaceAll("/", "x")) ? name : undefined);
+  return { c: usable(clientId), u: usable(user) };
 }
 
 export function hasPlaceholder(text: string): boolean {

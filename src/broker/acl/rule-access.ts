@@ -3,9 +3,9 @@
 // A set is swapped as a whole; the next question, of whomever, is answered by the new one.
 
 import type { AccessAction, AccessPort, Client } from "../access.ts";
-import { type Patterns, usableValues, type Values } from "./patterns.ts";
+import { type Patterns, spanningValues, usableValues, type Values } from "./patterns.ts";
 import type { RuleSet } from "./rule-file.ts";
-import { ClientRules, type Rule, resolveGrant } from "./rules.ts";
+import { ClientRules, type Grant, type Rule, resolveGrant } from "./rules.ts";
 
 export type RuleAccessSettings = {
   /**
@@ -63,8 +63,8 @@ export class RuleAccess implements AccessPort {
     if (known?.version === this.#version) return known.rules;
     const { clientId, user } = client;
     const values = usableValues(client);
-    const own = known?.own ?? this.#resolve(client, values);
-    const lists = [own];
+    const own = known?.own ?? resolve(this.#grantsOf(client), values);
+    const lists = [own, this.#spanningDenials(client)];
     for (const set of this.#sets.values()) {
       lists.push(set.everyone);
       lists.push((user === undefined ? set.anonymous : set.users.get(user)) ?? []);
@@ -75,9 +75,18 @@ export class RuleAccess implements AccessPort {
     return rules;
   }
 
-  #resolve(client: Client, values: Values): readonly Rule[] {
-    const { grants = [], served = [] } = client;
-    const all = this.#settings.hasLoginRights ? [...grants, ...served] : served;
-    return all.map((grant) => resolveGrant(grant, values)).filter((rule) => rule !== undefined);
+  #grantsOf({ grants = [], served = [] }: Client): readonly Grant[] {
+    return this.#settings.hasLoginRights ? [...grants, ...served] : served;
   }
+
+  #spanningDenials(client: Client): readonly Rule[] {
+    const values = spanningValues(client);
+    if (values === undefined) return [];
+    const own = this.#grantsOf(client).filter(({ effect }) => effect === "deny");
+    return resolve([...own, ...[...this.#sets.values()].flatMap((set) => set.denials)], values);
+  }
+}
+
+function resolve(grants: readonly Grant[], values: Values): readonly Rule[] {
+  return grants.map((grant) => resolveGrant(grant, values)).filter((rule) => rule !== undefined);
 }

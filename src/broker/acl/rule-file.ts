@@ -22,6 +22,8 @@ export type RuleSet = {
   readonly users: ReadonlyMap<string, readonly Rule[]>;
   readonly clients: ReadonlyMap<string, readonly Rule[]>;
   readonly patterns: Patterns;
+  /** Those of them that deny. */
+  readonly denials: readonly Grant[];
 };
 
 export const noRules: RuleSet = {
@@ -30,6 +32,7 @@ export const noRules: RuleSet = {
   users: new Map(),
   clients: new Map(),
   patterns: new Patterns(),
+  denials: [],
 };
 
 const fileBytesMax = 64 * 1024 * 1024;
@@ -57,6 +60,7 @@ class RuleReader {
   readonly #users = new Map<string, Rule[]>();
   readonly #clients = new Map<string, Rule[]>();
   readonly #patterns = new Patterns();
+  readonly #denials: Grant[] = [];
   #section: Rule[] = this.#anonymous;
   #count = 0;
 
@@ -90,6 +94,7 @@ class RuleReader {
     if (word === "pattern" && hasPlaceholder(grant.filter)) {
       const { effect, access, filter } = grant;
       this.#patterns.add({ effect, access, words: splitTopic(filter) });
+      if (effect === "deny") this.#denials.push(grant);
       return;
     }
     // Without placeholders it is the same for all; in `topic` lines "%c" is a text like any other.
@@ -104,6 +109,7 @@ class RuleReader {
       users: this.#users,
       clients: this.#clients,
       patterns: this.#patterns,
+      denials: this.#denials,
     };
   }
 }

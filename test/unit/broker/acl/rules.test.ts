@@ -101,6 +101,17 @@ describe("rules", () => {
     },
   );
 
+  test("a name with a slash is denied its own topics, by a pattern and by its login", () => {
+    const access = accessOf("everyone\ntopic #\npattern deny dev/%u/cfg\n", true);
+    const grants = [{ effect: "deny", access: "both", filter: "key/%c" }] as const;
+    const client: Client = { clientId: "a/b", user: "site/ann", grants };
+    for (const action of ["publish", "subscribe", "receive"] as const) {
+      const topics = ["dev/site/ann/cfg", "key/a/b", "dev/site/bob/cfg"];
+      const answers = topics.map((topic) => access.authorize(action, client, topic));
+      expect(answers).toEqual([false, false, true]);
+    }
+  });
+
   test("an id or user that begins with $ is given no topic that begins so", () => {
     const access = accessOf("pattern readwrite %c/#\npattern read %u/#\npattern read a/%c\n");
     const client: Client = { clientId: "$sparkplug", user: "$SYS" };
