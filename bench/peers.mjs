@@ -70,7 +70,9 @@ function chosen() {
 }
 
 function argsOf(scenario, count) {
-  return [...scenario.args, scenario.countFlag ?? "-n", String(count)];
+  // A smoke run would end before its latencies count.
+  const early = isSmoke ? ["-u", "0"] : [];
+  return [...scenario.args, ...early, scenario.countFlag ?? "-n", String(count)];
 }
 
 /** One call, with what the disk and the log did meanwhile. */
@@ -138,8 +140,7 @@ async function countFor(scenario, broker, core) {
 
 function report(scenario, broker, place, found, profile) {
   // At a set rate all runs have the same, and the median by it would be any of them.
-  // A smoke run ends before latencies are taken.
-  const timed = scenario.ratePinned && found.map((one) => ({ ...one, p99: one.latency_us?.p99 }));
+  const timed = scenario.ratePinned && found.map((one) => ({ ...one, p99: one.latency_us.p99 }));
   const middle = timed ? median(timed, "p99") : median(found, scenario.rate);
   const wrong = wrongRuns.filter((run) => run.scenario === scenario && run.broker === broker);
   const faults = faultsOf(isFlagstone(broker) ? wrong : found);

@@ -43,6 +43,12 @@ function devices(n, root = "kept") {
   return ["-q", "1", "-P", "4", "-S", String(n), ...topics, "-n", "100000"];
 }
 
+/** First levels: of these up to a hundred have their own streams. */
+function streams(n) {
+  const topics = ["-t", "%r/%RUN", "-f", "+/%RUN", "-R", String(n)];
+  return ["-q", "1", "-P", "4", "-S", "3", ...topics, "-n", "100000"];
+}
+
 /** The nth of the filters that match all below `alikeTopic`: "+" stands where its bits do. */
 function alikeFilter(nth) {
   const words = alikeTopic.split("/").map((word, at) => ((nth >> at) & 1 ? "+" : word));
@@ -148,6 +154,13 @@ export const scaleSeries = [
       { name: "replay", args: ["replay", ...devices(n)], same: true },
       { name: "clean", args: ["pubsub", "-W", "100", ...devices(n, "live")] },
     ],
+  },
+  {
+    name: "streams",
+    about: "topics that take turns, each a stream of its own, for three sessions that want all",
+    points: [1, 2, 8, 64],
+    prepare: (n) => [["store", ...streams(n)]],
+    costs: (n) => [{ name: "replay", args: ["replay", ...streams(n)], same: true }],
   },
   {
     name: "connections",

@@ -336,9 +336,9 @@ export type SubscriberFilter<T = unknown> = {
 export type DeliverableTtv = Ttv & { readonly ref: TtvRef };
 
 /**
- * TTVs of one shard and stream that follow each other for a reader: of one form, QoS and retain flag,
- * and the same filters match them all. All their topics begin with `$`, or none. All have an expiry,
- * or none; it may have passed. Valid during the call.
+ * TTVs of one generation of a shard that follow each other for a reader: of one form, QoS and retain
+ * flag, and the same filters match them all. All their topics begin with `$`, or none. All have an
+ * expiry, or none; it may have passed. Valid during the call.
  */
 export interface TtvRun {
   readonly kind: "stored";
@@ -348,8 +348,10 @@ export interface TtvRun {
   readonly retain: boolean;
   /** Where they stand, but for their times. */
   readonly ref: Omit<TtvRef, "timeUs">;
-  /** Frames back to back, those of the run among them; views, never to be written to. */
+  /** Frames back to back, those of the run among them. Lent: never to be written to, or kept. */
   readonly frames: Buffer;
+  /** Only of a run that may be of several streams: it counts in place of that of `ref`. */
+  stream?(index: number): number;
   timeUs(index: number): number;
   /** In `frames`; for `count` the end of the last one. */
   frameStart(index: number): number;

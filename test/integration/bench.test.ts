@@ -39,6 +39,8 @@ test("bench:peers runs every scenario without a fault", { timeout: 300_000 }, as
   expect(code).toBe(0);
   expect(lines.length).toBeGreaterThan(18);
   for (const line of lines.slice(1)) expect(line.rate, line.scenario).toBeGreaterThan(0);
+  const paced = lines.find(({ scenario }) => scenario === "paced");
+  expect(paced).toMatchObject({ latencyUs: { p99: expect.any(Number) } });
 });
 
 /** The files that `--save` has left in bench/results, by their endings; they are removed. */
@@ -212,6 +214,7 @@ test("bench:scale runs the first point of every series", { timeout: 300_000 }, a
     "topics",
     "subscribers",
     "devices",
+    "streams",
     "connections",
     "shards",
     "databases",

@@ -7,6 +7,7 @@ import { parseRuleFile } from "../../src/broker/acl/rule-file.ts";
 import { RuleAccess } from "../../src/broker/index.ts";
 import type { Packet, Properties, Qos } from "../../src/mqtt/index.ts";
 import { ShardCursor } from "../../src/store/pools/cursor.ts";
+import { PickedRun } from "../../src/store/pools/picked-run.ts";
 import { amount } from "../support/amount.ts";
 import { BrokerWorld } from "../support/broker-world.ts";
 import { publishing, type RawMqtt, subscribing } from "../support/raw-mqtt.ts";
@@ -25,6 +26,8 @@ type End = "cut" | "bye" | "taken" | "crash";
 
 type Play = {
   readonly sent: readonly Sent[];
+  /** So many topics were seen before that the next share a stream: readers pick theirs out of it. */
+  readonly isLearned: boolean;
   /** By turn: whether acks are given, and how it ends for the sessions. */
   readonly turns: ReadonlyArray<{ readonly acks: boolean; readonly end: End }>;
 };
@@ -51,10 +54,12 @@ const one = fc.record({
   ),
   sizeBytes: fc.constantFrom(0, 3, 3, 3, 130),
 });
+const inTurn = fc.array(one, { minLength: 1, maxLength: 2 });
 const plays: fc.Arbitrary<Play> = fc.record({
   sent: fc
-    .array(fc.tuple(one, fc.integer({ min: 1, max: 20 })), { minLength: 1, maxLength: 6 })
-    .map((parts) => parts.flatMap(([each, times]) => Array.from({ length: times }, () => each))),
+    .array(fc.tuple(inTurn, fc.integer({ min: 1, max: 20 })), { minLength: 1, maxLength: 6 })
+    .map((parts) => parts.flatMap(([some, times]) => Array(times).fill(some).flat())),
+  isLearned: fc.boolean(),
   turns: fc.array(
     fc.record({ acks: fc.boolean(), end: fc.constantFrom<End>("cut", "bye", "taken", "crash") }),
     { maxLength: 4 },
@@ -90,7 +95,7 @@ const subscriptions: Record<string, Packet[]> = {
   barred: [subscribing(["a/#"], { qos: 1 })],
 };
 
-async function play({ sent, turns }: Play): Promise<Record<string, string[]>> {
+async function play({ sent, isLearned, turns }: Play): Promise<Record<string, string[]>> {
   const access = new RuleAccess({ hasLoginRights: false });
   access.setRules("rule_file", parseRuleFile(rules));
   // Messages of several shards have no order among each other that could be compared.
@@ -108,7 +113,10 @@ async function play({ sent, turns }: Play): Promise<Record<string, string[]>> {
     client.drop();
   }
   const own = await connect("own");
-  for (const id of [1, 2, 3]) own.say(publishing("a/1", `own ${id}`, { id }));
+  const seen = Array.from({ length: isLearned ? 12 : 0 }, (_, at) => `a/seen${at}`);
+  for (const [at, topic] of [...seen, "a/1", "a/2", "a/1", "a/1"].entries()) {
+    own.say(publishing(topic, `own ${at}`, { id: at + 1 }));
+  }
   await world.advance();
   own.disconnect();
   const publishers = await Promise.all(
@@ -154,6 +162,19 @@ function allOf(packet: Packet): string {
 }
 
 test("a backlog comes alike in runs and message by message", { timeout: 120_000 }, async () => {
+  const mixed = ["a/1", "a/2", "a/1"].map((topic): Sent => {
+    return {
+      from: 1,
+      topic,
+      qos: 1,
+      retain: false,
+      properties: { messageExpiryS: 900 },
+      sizeBytes: 3,
+    };
+  });
+  const turns = [{ acks: false, end: "crash" } as const];
+  const picked: Play = { sent: Array(20).fill(mixed).flat(), isLearned: true, turns };
+  using picking = vi.spyOn(PickedRun.prototype, "pass");
   let runs = 0;
   await fc.assert(
     fc.asyncProperty(plays, async (each) => {
@@ -165,7 +186,12 @@ test("a backlog comes alike in runs and message by message", { timeout: 120_000 
       looking.mockRestore();
       expect(fast).toEqual(slow);
     }),
-    { numRuns: Number(process.env.FLAGSTONE_FAST_PATH_RUNS ?? amount(2, 8)), endOnFailure: true },
+    {
+      numRuns: Number(process.env.FLAGSTONE_FAST_PATH_RUNS ?? amount(4, 10)),
+      examples: [[picked], [{ ...picked, isLearned: false }]],
+      endOnFailure: true,
+    },
   );
   expect(runs).toBeGreaterThan(0);
+  expect(picking).toHaveBeenCalled();
 });

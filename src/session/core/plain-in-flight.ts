@@ -4,15 +4,12 @@
 //
 // Who needs a record of one takes it out with `takeOwed`; what is acked before never had one.
 
-import type { TtvRef } from "../../store/index.ts";
+import type { TtvRef, TtvRun } from "../../store/index.ts";
 import type { InFlight } from "./in-flight.ts";
 
 const placesMin = 16;
 /** Of a ring that is kept behind a checkpoint: 3 KB, where one drain would leave 46 for good. */
 const keptPlacesMax = 64;
-
-/** Where messages of a row stand, but for their times. */
-export type Origin = Omit<TtvRef, "timeUs">;
 
 export type OwedMessage = {
   readonly packetId: number;
@@ -25,7 +22,7 @@ export type OwedMessage = {
 /** Messages that have left under packet ids that follow each other. */
 export type SentRow = { frameStart(index: number): number };
 /** Its times grow strictly. */
-export type OwedRow = { readonly ref: Origin; timeUs(index: number): number };
+export type OwedRow = Pick<TtvRun, "ref" | "stream" | "timeUs">;
 
 /** What is kept of an owed message, side by side. */
 const fact = { sendNumber: 0, timeUs: 1, shard: 2, generation: 3, stream: 4 } as const;
@@ -113,6 +110,9 @@ export class PlainInFlight {
       facts[at + fact.shard] = shard;
       facts[at + fact.generation] = generation;
       facts[at + fact.stream] = stream;
+    }
+    for (let index = 0; row.stream !== undefined && index < count; index++) {
+      facts[factCount * ((firstId + index) & (places - 1)) + fact.stream] = row.stream(index);
     }
   }
 

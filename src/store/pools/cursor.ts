@@ -25,6 +25,7 @@ import {
   runLength,
 } from "./head.ts";
 import { Merge } from "./merge.ts";
+import { PickedRun, Picker } from "./picked-run.ts";
 import type { ReadAhead } from "./read-ahead.ts";
 import type { BatchRef, BatchWindow, CursorItem, ShardSource, SlabSource } from "./source.ts";
 import { StoredTtv } from "./stored-ttv.ts";
@@ -58,6 +59,7 @@ export class ShardCursor {
   /** Where `#item` is: it is the first head, which moves on when its item is consumed. */
   #itemBatch: TtvBatch | undefined;
   #run = new BatchRun();
+  readonly #picker = new Picker();
   /** What `#item` is when there is one. */
   readonly #offered = { ttv: new StoredTtv(), matches: nothing };
   #missed: MissedReport | undefined;
@@ -106,18 +108,31 @@ export class ShardCursor {
     const head = this.#heads.first;
     const batch = this.#itemBatch;
     if (this.#item === undefined || head === undefined || batch === undefined) return undefined;
+    const untilUs = Math.min(this.#untilUs, limitUs);
     // So far the TTVs of the first head come before those of any other.
-    const count = runLength(head, batch, Math.min(this.#untilUs, this.#heads.secondUs, limitUs));
-    return count === 0 ? undefined : this.#run.set(head.origin, batch, head.at, count);
+    const count = runLength(head, batch, Math.min(untilUs, this.#heads.secondUs));
+    if (count === 0) return undefined;
+    const picked = this.#picker.beyond(count, this.#heads, {
+      batch,
+      matches: this.#item.matches,
+      untilUs,
+    });
+    return picked ?? this.#run.set(head.origin, batch, head.at, count);
   }
 
-  /** The item of `peek` was taken, or the first `count` of `peekRun`. */
-  consume(count = 1): void {
+  /** The item of `peek` was taken, or the first `count` of this run of `peekRun`. */
+  consume(count = 1, run?: TtvRun): void {
     const head = this.#heads.first;
     const batch = this.#itemBatch;
     if (this.#item === undefined || head === undefined || batch === undefined) return;
     this.#item = undefined;
     this.#itemBatch = undefined;
+    if (run !== undefined) this.#picker.took(count, run.count);
+    if (run instanceof PickedRun) {
+      this.#positionUs = run.timeUs(count - 1);
+      run.pass(count);
+      return;
+    }
     const next = head.at + count;
     const positionUs = batch.timeUs(next - 1);
     this.#positionUs = positionUs;

@@ -22,6 +22,15 @@ export class Merge<T> {
     return Math.min(this.#times[1] as number, this.#times[2] as number);
   }
 
+  /** By its place in the heap: those below `at` are at `2 * at + 1` and behind that. */
+  itemAt(at: number): T | undefined {
+    return this.#items[at];
+  }
+
+  timeAt(at: number): number {
+    return this.#times[at] as number;
+  }
+
   push(item: T, timeUs: number): void {
     const items = this.#items;
     let at = items.length;
@@ -44,6 +53,11 @@ export class Merge<T> {
     this.#sink(this.#items[0] as T, timeUs);
   }
 
+  /** REQUIRES: there is one. */
+  replaceFirst(item: T, timeUs: number): void {
+    this.#sink(item, timeUs);
+  }
+
   removeFirst(): void {
     const last = this.#items.pop();
     const at = this.#items.length;
@@ -53,8 +67,8 @@ export class Merge<T> {
   }
 
   clear(): void {
-    this.#items.length = 0;
-    this.#times.fill(Number.POSITIVE_INFINITY);
+    while (this.#items.pop() !== undefined)
+      this.#times[this.#items.length] = Number.POSITIVE_INFINITY;
   }
 
   /** Puts an item in the place of the first one, and down to where it belongs. */

@@ -58,7 +58,7 @@ export interface ReaderCursor {
   peek(): CursorItem | "end" | "later" | Promise<void>;
   /** Of times up to `limitUs`, which that of `peek` is not above. */
   peekRun(limitUs: number): TtvRun | undefined;
-  consume(count?: number): void;
+  consume(count?: number, run?: TtvRun): void;
   /** True: it gives the same with this use as without, and asks nothing of it. */
   ignores?(use: FilterUse): boolean;
   takeMissed(): MissedReport | undefined;

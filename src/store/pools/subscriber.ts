@@ -485,7 +485,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
     if (taken === 0 || taken === "full") return taken;
     const timeUs = run.timeUs(taken - 1);
     this.#parts.turns.spendOffer(taken, run.frameBytes(0));
-    cursor.consume(taken);
+    cursor.consume(taken, run);
     this.#took(reader, taken, timeUs);
     return taken;
   }

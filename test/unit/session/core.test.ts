@@ -371,6 +371,14 @@ describe("plain messages in flight", () => {
     expect([table.size, table.has(5)]).toEqual([0, false]);
   });
 
+  test("each message of a row of several streams keeps its own", () => {
+    const table = new PlainInFlight();
+    const ref = { shard: 1, generation: 2, stream: 7 };
+    table.addRow(1, 3, { frameStart: (index) => index });
+    table.owe(1, 3, 1, { ref, stream: (index) => 7 + index, timeUs: (index) => index });
+    expect(table.takeOwed().map((owed) => owed.ref.stream)).toEqual([7, 8, 9]);
+  });
+
   test("a large ring goes when it is emptied for a checkpoint", async () => {
     const table = new PlainInFlight();
     table.addRow(1, 60_000, { frameStart: (index) => index });

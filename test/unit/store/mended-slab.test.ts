@@ -66,5 +66,5 @@ test("a slab that was mended and is closed with readers waiting closes", async (
   const explaining = process.store.operator.explain("t/#").catch(({ code }) => code);
   await m.clock.advance(10);
   await m.stop(process);
-  expect(await m.clock.complete(explaining)).toBe("KV_CLOSED");
+  expect(await m.clock.complete(explaining)).toBe("STORE_CLOSED");
 });
