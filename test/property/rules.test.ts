@@ -53,7 +53,10 @@ function filledIn(text: string, isDenial: boolean, values: Record<string, string
     const opens = filled.includes("\0") || (filled.startsWith("$") && !text.startsWith("$"));
     const levels = text.split("/").map((level) => level.replace(/%[cu]/g, fill));
     const wide = levels.map((level) => (level.includes("\0") ? "+" : level)).join("/");
-    return opens && !isDenial ? [] : [parseTopicFilter(wide)];
+    if (opens && !isDenial) return [];
+    if (!text.startsWith("$") || !wide.startsWith("+")) return [parseTopicFilter(wide)];
+    // Every first level of `asked` that begins as `$%c` does.
+    return [parseTopicFilter(wide.replace("+", () => "$a"))];
   });
 }
 

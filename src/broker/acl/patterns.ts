@@ -72,7 +72,7 @@ export class Patterns {
     let said = 0;
     const ask = (patterns: readonly Outlined[]): void => {
       for (const pattern of patterns) {
-        const filter = fillIn(pattern, values);
+        const filter = fillIn(pattern, values, inner.words[0]);
         if (filter && covers(filter, inner)) said |= pattern.says;
       }
     };
@@ -103,8 +103,16 @@ export function hasPlaceholder(text: string): boolean {
   return text.includes("%c") || text.includes("%u");
 }
 
-/** Its filter for this client; undefined: it does not concern this one. */
-export function fillIn({ effect, words }: Pattern, values: Values): Levels | undefined {
+/**
+ * Its filter for this client; undefined: it does not concern this one.
+ * A denial's level without a value becomes `+`, which matches no first level of `$`. So a first
+ * level like `$x-%u` becomes `askedLevel`, if that begins with `$x-`.
+ */
+export function fillIn(
+  { effect, words }: Pattern,
+  values: Values,
+  askedLevel = "",
+): Levels | undefined {
   const filled = words.slice();
   for (let level = 0; level < words.length; level++) {
     const word = fillWord(words[level] as string, values);
@@ -112,12 +120,18 @@ export function fillIn({ effect, words }: Pattern, values: Values): Levels | und
     // `dev-+` is no filter: the whole level varies.
     filled[level] = word ?? "+";
   }
-  const gainsDollar = filled[0]?.startsWith("$") && !words[0]?.startsWith("$");
+  const first = words[0] as string;
+  if (filled[0] === "+" && isDollarTopic(first)) {
+    if (!askedLevel.startsWith(first.slice(0, first.search(placeholder)))) return undefined;
+    filled[0] = askedLevel;
+  }
+  const gainsDollar = isDollarTopic(filled[0] as string) && !isDollarTopic(first);
   return gainsDollar && effect === "allow" ? undefined : { words: filled };
 }
 
-/** As `fillIn` would have it, in the text itself. REQUIRES: its outline matches the topic. */
+/** As `fillIn` has it, in the text itself. REQUIRES: its outline matches; no topic of `$`. */
 function fitsBlanks({ effect, words, blanks }: Outlined, values: Values, topic: string): boolean {
+  if (isDollarTopic(words[0] as string)) return false;
   let level = 0;
   let from = 0;
   for (const blank of blanks) {

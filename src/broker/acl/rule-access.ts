@@ -2,8 +2,9 @@
 // what a service has told.
 // A set is swapped as a whole; the next question, of whomever, is answered by the new one.
 
+import { isDollarTopic, splitTopic } from "../../topic/index.ts";
 import type { AccessAction, AccessPort, Client } from "../access.ts";
-import { type Patterns, spanningValues, usableValues, type Values } from "./patterns.ts";
+import { hasPlaceholder, Patterns, spanningValues, usableValues, type Values } from "./patterns.ts";
 import type { RuleSet } from "./rule-file.ts";
 import { ClientRules, type Grant, type Rule, resolveGrant } from "./rules.ts";
 
@@ -70,13 +71,27 @@ export class RuleAccess implements AccessPort {
       lists.push((user === undefined ? set.anonymous : set.users.get(user)) ?? []);
       lists.push(set.clients.get(clientId) ?? []);
     }
-    const rules = new ClientRules(values, lists, this.#patterns);
+    const rules = new ClientRules(values, lists, this.#patternsOf(client, values));
     this.#clients.set(client, { own, rules, version: this.#version });
     return rules;
   }
 
   #grantsOf({ grants = [], served = [] }: Client): readonly Grant[] {
     return this.#settings.hasLoginRights ? [...grants, ...served] : served;
+  }
+
+  /** With those of its own denials that cannot be written out: see `fillIn`. */
+  #patternsOf(client: Client, values: Values): readonly Patterns[] {
+    if (values.c !== undefined && values.u !== undefined) return this.#patterns;
+    let own: Patterns | undefined;
+    for (const { effect, access, filter } of this.#grantsOf(client)) {
+      if (effect === "allow" || !isDollarTopic(filter)) continue;
+      const words = splitTopic(filter);
+      if (!hasPlaceholder(words[0] as string)) continue;
+      own ??= new Patterns();
+      own.add({ effect, access, words });
+    }
+    return own === undefined ? this.#patterns : [...this.#patterns, own];
   }
 
   #spanningDenials(client: Client): readonly Rule[] {

@@ -112,6 +112,23 @@ describe("rules", () => {
     }
   });
 
+  test.each([
+    ["a pattern", "pattern deny $x-%u/cfg\n", []],
+    ["a login", "", [{ effect: "deny", access: "both", filter: "$x-%u/cfg" }]],
+  ] as const)(
+    "without a user, a first level of $ that %s denies stays one of $",
+    (_, rule, grants) => {
+      const access = accessOf(`everyone\ntopic #\ntopic $x-ann/#\ntopic $y/#\n${rule}`, true);
+      const topics = ["$x-ann/cfg", "$x-ann/up", "$y/cfg", "plain/cfg"];
+      for (const action of ["publish", "subscribe", "receive"] as const) {
+        const answersTo = (user?: string) =>
+          topics.map((topic) => access.authorize(action, { clientId: "c", user, grants }, topic));
+        expect(answersTo(undefined)).toEqual([false, true, true, true]);
+        expect(answersTo("bob")).toEqual([true, true, true, true]);
+      }
+    },
+  );
+
   test("an id or user that begins with $ is given no topic that begins so", () => {
     const access = accessOf("pattern readwrite %c/#\npattern read %u/#\npattern read a/%c\n");
     const client: Client = { clientId: "$sparkplug", user: "$SYS" };
