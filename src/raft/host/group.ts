@@ -317,6 +317,7 @@ export class Group {
     this.#repair.tick();
     this.#doubt.tick();
     this.#readBack.tick();
+    this.#snapshots.tick();
     if (this.#snapshots.isDue) this.#autoSnapshot();
     this.#host.wake(this);
   }

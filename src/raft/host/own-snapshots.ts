@@ -31,6 +31,8 @@ export class OwnSnapshots {
   #underWay: Promise<void> | undefined;
   /** What the last one left in the log for followers that lag. */
   #keptBytes = 0;
+  /** Of a cut that lies beyond what was durable here, and is released only so far; else 0. */
+  #unreleasedCut = 0;
   #retryMs = 0;
   #notBeforeMs = 0;
   /** Of the newest that counts, received ones included. */
@@ -98,6 +100,13 @@ export class OwnSnapshots {
     }
   }
 
+  /** Releases the rest of the last cut, once that is durable. */
+  tick(): void {
+    if (this.#unreleasedCut === 0 || this.#raft.persisted < this.#unreleasedCut) return;
+    this.#release(this.#unreleasedCut);
+    this.#keptBytes = this.#host.log.bytesSinceRelease(this.#group);
+  }
+
   /** Cuts what the last one has left below it, as far as a shared log of this size asks for. */
   cutKept(logBytes: number): "cut" | "held" | "needs_snapshot" {
     const { log, settings } = this.#host;
@@ -115,12 +124,16 @@ export class OwnSnapshots {
   }
 
   #cut(index: number): void {
-    const { log } = this.#host;
     const cut = this.#cutIndex(index);
-    // A leader may have applied what others hold while its own record is still on its way.
+    if (cut > 0 && this.#raft.compact(cut).accepted) this.#release(cut);
+    this.#keptBytes = this.#host.log.bytesSinceRelease(this.#group);
+  }
+
+  /** A replica may have applied what others hold while its own record is still on its way. */
+  #release(cut: number): void {
     const durable = Math.min(cut, this.#raft.persisted);
-    if (cut > 0 && this.#raft.compact(cut).accepted) log.release(this.#group, durable);
-    this.#keptBytes = log.bytesSinceRelease(this.#group);
+    this.#host.log.release(this.#group, durable);
+    this.#unreleasedCut = durable < cut ? cut : 0;
   }
 
   #cutIndex(index: number): number {

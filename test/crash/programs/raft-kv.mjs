@@ -46,7 +46,12 @@ const node = await startRaftNode({
   groups: [1],
   machineOf: () => store,
   logger,
-  logSettings: { ...defaultLogSettings, segmentBytes: MiB, flushBytesMax: MiB / 4 },
+  logSettings: {
+    ...defaultLogSettings,
+    segmentBytes: MiB,
+    flushBytesMax: MiB / 4,
+    spareSegmentsMax: 1,
+  },
   settings: {
     ...defaultHostSettings,
     raft: { ...defaultHostSettings.raft, electionTicks: 10, heartbeatTicks: 2 },

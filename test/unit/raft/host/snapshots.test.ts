@@ -532,3 +532,19 @@ test("what a process left of a snapshot that it did not finish goes with the nex
   const files = await clock.complete(disk.attach().list("snapshots/00000001"));
   expect(files.map(({ name }) => name)).toEqual(["data-1-9-2", "manifest"]);
 });
+
+test("what was cut before it was durable is released once it is, also in a small log", async () => {
+  const cluster = new RaftCluster({ settings: { keptEntries: 0 } });
+  await cluster.form(3);
+  const leader = await cluster.leader();
+  await cluster.clock.advance(1_000);
+  const { disk, log } = cluster.station(leader.node);
+  disk.inject({ on: "fdatasync", path: logDir, delayMs: 200, times: 1 });
+  await cluster.propose(leader, "last");
+  await cluster.complete(leader.checkpoint());
+  const { startIndex, persisted } = leader.status();
+  expect(startIndex).toBeGreaterThan(persisted);
+  await cluster.clock.advance(1_000);
+  expect(log!.range(1)?.firstIndex ?? Number.POSITIVE_INFINITY).toBeGreaterThan(startIndex);
+  await cluster.close();
+});
