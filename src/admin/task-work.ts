@@ -35,7 +35,7 @@ export type TaskOptions = {
 export type TaskStore = {
   readonly operator: Pick<
     StoreOperator,
-    "shards" | "generations" | "dropUntil" | "verify" | "compact" | "repack"
+    "shards" | "generations" | "dropUntil" | "verify" | "compact" | "repack" | "alarms"
   >;
   readonly messages: ExportStore;
   readonly reach?: ReachPort | undefined;
@@ -200,8 +200,11 @@ async function dropGenerations(run: TaskRun): Promise<void> {
   const droppedBefore = Number(stored.report.generations ?? 0);
   const total = droppedBefore + left().length;
   const ends = [...new Set(left().map(({ toUs = 0 }) => toUs))].sort((a, b) => a - b);
-  const tell = (what: string): void => {
+  const tell = (step: string): void => {
     const done = Number(stored.report.generations ?? 0);
+    // Each step ends with a checkpoint, which may wait for room as long as there is none.
+    const isShort = operator.alarms().some(({ subject }) => subject === "volume");
+    const what = isShort ? `${step}; the volume lacks room` : step;
     onProgress({ done, total, unit: "generations", what });
   };
   for (const endUs of ends) {
@@ -216,8 +219,9 @@ async function dropGenerations(run: TaskRun): Promise<void> {
     addTo(stored.report, { generations: await operator.dropUntil(untilUs, { database, force }) });
   }
   stored.report.held = left().length;
-  tell("removing folders");
-  while (!isStopped() && all().some(({ state }) => state === "dropping")) {
+  while (!isStopped()) {
+    tell("removing folders");
+    if (!all().some(({ state }) => state === "dropping")) return;
     await sleep(clock, lookMs);
   }
 }

@@ -349,6 +349,7 @@ export type DatabaseDropOptions = {
   readonly giveUp?: (shards: readonly ShardNumber[]) => Promise<void>;
 };
 
+/** What reads or rewrites slabs rejects with STORE_CLOSED where the store closes before its end. */
 export interface StoreOperator {
   databases(): DatabaseInfo[];
   /** @throws STORE_DATABASE_EXISTS, STORE_DATABASE_INVALID. */

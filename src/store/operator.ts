@@ -62,6 +62,7 @@ export type OperatorParts = DropParts & {
   readonly checkPositions: (...all: readonly Positions[]) => void;
   readonly log: WriteAheadLog;
   readonly clock: Clock;
+  readonly isClosed: () => boolean;
 };
 
 type HoldOptions = {
@@ -79,6 +80,7 @@ export class Operator implements StoreOperator {
   readonly #checkPositions: OperatorParts["checkPositions"];
   readonly #log: WriteAheadLog;
   readonly #clock: Clock;
+  readonly #isClosed: () => boolean;
 
   constructor(parts: OperatorParts) {
     this.#databases = parts.databases;
@@ -90,6 +92,7 @@ export class Operator implements StoreOperator {
     this.#checkPositions = parts.checkPositions;
     this.#log = parts.log;
     this.#clock = parts.clock;
+    this.#isClosed = parts.isClosed;
   }
 
   // -------------------------------------------------------------- databases and groups
@@ -212,22 +215,22 @@ export class Operator implements StoreOperator {
 
   async explain(filter: string, options: ExplainOptions = {}): Promise<Explanation> {
     if (!isWhole(options.sinceUs ?? 0)) throw invalid("sinceUs", "whole");
-    return explainFilter(this.#chosen(options), filter, options);
+    return this.#whileOpen(() => explainFilter(this.#chosen(options), filter, options));
   }
 
   async waiting(wishes: readonly WaitingWish[], options: WaitingOptions): Promise<WaitingStreams> {
     this.#checkPositions(options.positions);
     for (const { start } of wishes) this.#checkPositions(start);
-    return waitingStreams(this.#chosen({}), wishes, options);
+    return this.#whileOpen(() => waitingStreams(this.#chosen({}), wishes, options));
   }
 
   async spotCheck(): Promise<SpotCheck> {
-    return checkNewestBlocks(this.#chosen({}));
+    return this.#whileOpen(() => checkNewestBlocks(this.#chosen({})));
   }
 
   async stats(options: WorkOptions = {}): Promise<StatsReport> {
     const chosen = this.#chosen(options);
-    const measured = await measureStores(chosen, options);
+    const measured = await this.#whileOpen(() => measureStores(chosen, options));
     const isChosen = (number: ShardNumber): boolean => (options.shard ?? number) === number;
     const open = chosen.filter(
       (each) =>
@@ -252,7 +255,7 @@ export class Operator implements StoreOperator {
   }
 
   async verify(options: WorkOptions = {}): Promise<VerifyReport> {
-    return verifySlabs(this.#chosen(options), options);
+    return this.#whileOpen(() => verifySlabs(this.#chosen(options), options));
   }
 
   async repack(options: RepackOptions = {}): Promise<RepackReport> {
@@ -268,8 +271,9 @@ export class Operator implements StoreOperator {
     for (const { shards } of this.#databases.list) {
       const found = shards.find(({ shard }) => shard.number === number);
       if (found === undefined) continue;
-      const hashing =
-        "map" in found ? hashMapShard(found.map, isMoot) : hashLogShard(found.log, isMoot);
+      const hashing = this.#whileOpen(() =>
+        "map" in found ? hashMapShard(found.map, isMoot) : hashLogShard(found.log, isMoot),
+      );
       return hashing.catch((error: unknown) => {
         // A drop closes what is being read.
         if (isMoot?.() === true) return "";
@@ -289,10 +293,19 @@ export class Operator implements StoreOperator {
     throw storeErrors.shardMissing({ shard });
   }
 
+  /** @throws STORE_CLOSED: work takes a closed slab for a dropped one, and would report no fault. */
+  async #whileOpen<T>(work: () => Promise<T>): Promise<T> {
+    const check = (): void => {
+      if (this.#isClosed()) throw storeErrors.closed();
+    };
+    check();
+    return work().finally(check);
+  }
+
   /** However it ends, their groups are measured anew. */
   #rewrite<T>(options: WorkOptions, work: (chosen: readonly OpenDatabase[]) => Promise<T>) {
     const chosen = this.#chosen(options);
-    return work(chosen).finally(() => {
+    return this.#whileOpen(() => work(chosen)).finally(() => {
       for (const { group } of chosen) this.#groups.keeper?.measureSoon(group);
     });
   }

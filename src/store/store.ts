@@ -218,6 +218,7 @@ export class LocalStore implements Store {
       changes: shared ?? this.#databases,
       configured: settings.databases,
       hangs: opener.hangs,
+      isClosed: () => this.#isClosed,
       groups: this.#groups,
       log,
       clock,

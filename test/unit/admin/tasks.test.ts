@@ -10,7 +10,7 @@ import {
   silentLogger,
   sleep,
 } from "../../../src/base/index.ts";
-import type { GenerationInfo, ShardInfo, WorkOptions } from "../../../src/store/index.ts";
+import type { Alarm, GenerationInfo, ShardInfo, WorkOptions } from "../../../src/store/index.ts";
 import { storeErrors } from "../../../src/store/index.ts";
 import { adminWorld } from "../../support/admin-world.ts";
 
@@ -23,8 +23,9 @@ function machine(stepMs = 1000) {
   const generations = [10, 20, 30].flatMap((toUs) =>
     [1, 2, 3].map((shard) => ({ shard, toUs, state: "sealed", isHeld: false, physicalBytes: 400 })),
   );
-  const state = { failAt: undefined as number | undefined };
+  const state = { failAt: undefined as number | undefined, alarms: [] as Alarm[] };
   const operator: TaskStore["operator"] = {
+    alarms: () => state.alarms,
     generations: (shard) =>
       generations.filter((each) => each.shard === shard) as unknown as GenerationInfo[],
     dropUntil: async (untilUs) => {
@@ -286,6 +287,21 @@ test("a drop tells what is held and stays, and waits until the folders are gone"
   generations.splice(generations.indexOf(removing), 1);
   await pass(1000);
   expect(tasks.get(id)).toMatchObject({ state: "done", report: { generations: 2, held: 1 } });
+});
+
+test("a drop that waits on a full volume says so, for as long as that lasts", async () => {
+  const { open, store, clock, pass, generations, state } = machine();
+  const tasks = await open();
+  tasks.begin(store);
+  generations.push({ shard: 2, toUs: 5, state: "dropping", isHeld: true, physicalBytes: 400 });
+  const { id } = await clock.complete(tasks.start("drop", { untilUs: 10 }));
+  await pass(5000);
+  state.alarms = [{ name: "volume_low", subject: "volume" } as Alarm];
+  await pass(1000);
+  expect(tasks.get(id).phase).toBe("removing folders; the volume lacks room");
+  state.alarms = [];
+  await pass(1000);
+  expect(tasks.get(id).phase).toBe("removing folders");
 });
 
 test("a task that has ended is forgotten, one that has not is not", async () => {
