@@ -41,6 +41,7 @@ export function createBrokerCounters() {
     publishesDenied: "PUBLISHes dropped for want of rights",
     publishesHeld: "PUBLISHes held back because they could not be stored at once",
     publishesRefused: "PUBLISHes at QoS 1 and 2 refused because they could not be stored",
+    publishesTooMany: "publishes of an embedding program refused because too many had not ended",
     publishesAbandoned: "PUBLISHes not acknowledged because their connection ended first",
     publishesAtStop: "PUBLISHes neither taken nor acknowledged because the broker was stopping",
     qos0Unstored: "QoS 0 PUBLISHes not stored or not retained because the store took none",

@@ -21,6 +21,12 @@ export const brokerErrors = defineErrors({
     message: "client {clientId} may not publish to {topic}",
     help: "Give the client the right to publish there, or make it use another topic.",
   },
+  publishesTooMany: {
+    code: "BROKER_PUBLISHES_TOO_MANY",
+    kind: "retry",
+    message: "calls of publish that have not ended yet hold {limitBytes} bytes",
+    help: "This one was not published. Await earlier calls first, or raise mqtt.inboundTotalBytesMax.",
+  },
   hooksInvalid: {
     code: "BROKER_HOOKS_INVALID",
     kind: "invalid",

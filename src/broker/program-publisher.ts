@@ -2,12 +2,14 @@
 // keeps their order and waits for room as they do; but it hears of each one, at QoS 0 too.
 //
 // Calls that the queue does not take yet, or that pass the portion of a turn, wait in a line: so a loop
-// of them gives the event loop its turns. The program bounds the line: it holds a promise for each.
+// of them gives the event loop its turns. A client that is too fast is not read; a program that is
+// cannot be stopped, so it is refused (docs/decisions/189-calls-that-are-not-awaited.md).
 
 import { type CodedError, fail, Queue, settlesWithin } from "../base/index.ts";
 import type { AckToken } from "../mqtt/index.ts";
 import type { Will } from "../session/index.ts";
 import type { Client } from "./access.ts";
+import { brokerErrors } from "./errors.ts";
 import { turnMessagesMax } from "./portions.ts";
 import type { PublishOwner, PublishQueueParts } from "./publish-parts.ts";
 import type { WholeMessage } from "./publish-path.ts";
@@ -29,6 +31,11 @@ type Call = {
   refusalNow?: () => CodedError | undefined;
 };
 
+/** What a call holds beside its frame: promise, callbacks, message, and its share of a pool. */
+const callBytes = 1024;
+
+const bytesOf = ({ message }: WholeMessage): number => callBytes + message.frame.length;
+
 export class ProgramPublisher implements PublishOwner {
   readonly client: Client = { clientId: "", user: undefined };
   readonly ackRun = ofPackets;
@@ -41,6 +48,10 @@ export class ProgramPublisher implements PublishOwner {
   readonly #line = new Queue<Call>();
   readonly #taken = new Map<AckToken, Call>();
   #lastToken = 0;
+  /** Of the calls in line and those that are taken. */
+  #heldBytes = 0;
+  /** One for all: its stack would cost more than a publish. */
+  #tooMany: CodedError | undefined;
   /** Calls that this turn may still give to the queue: like a read, a portion goes in whole. */
   #portion = turnMessagesMax;
   #isTurnPlanned = false;
@@ -55,11 +66,21 @@ export class ProgramPublisher implements PublishOwner {
 
   /**
    * Resolves when the message is durable, as far as it is wanted, and fanned out.
-   * @throws BROKER_PUBLISH_DENIED, why the store has not taken it within `publishWaitMs`.
+   * @throws BROKER_PUBLISH_DENIED, BROKER_PUBLISHES_TOO_MANY, why the store has not taken it within
+   * `publishWaitMs`.
    */
   publish(message: Will): Promise<void> {
     return new Promise((resolve, reject) => {
-      this.#line.push({ whole: this.#parts.path.ownMessageOf(message), resolve, reject });
+      const { path, settings, counters } = this.#parts;
+      const whole = path.ownMessageOf(message);
+      const limitBytes = settings.inboundTotalBytesMax;
+      if (this.#heldBytes >= limitBytes) {
+        counters.publishesTooMany++;
+        this.#tooMany ??= brokerErrors.publishesTooMany({ limitBytes });
+        return reject(this.#tooMany);
+      }
+      this.#heldBytes += bytesOf(whole);
+      this.#line.push({ whole, resolve, reject });
       this.#feed();
     });
   }
@@ -75,11 +96,22 @@ export class ProgramPublisher implements PublishOwner {
       before = left();
       await settlesWithin(clock, settings.lingerMs, idle);
     }
-    while (this.#line.size > 0) this.#line.shift()?.reject(error);
+    this.#rejectLine(error);
     this.#queue.end();
-    void this.#queue.idle().then(() => {
-      for (const token of this.#taken.keys()) this.#finish(token)?.reject(error);
-    });
+    void this.#queue.idle().then(() => this.abandon(error));
+  }
+
+  /** Nothing will answer the calls that are under way: they end with `error`. */
+  abandon(error: Error): void {
+    this.#rejectLine(error);
+    for (const token of this.#taken.keys()) this.#finish(token)?.reject(error);
+  }
+
+  #rejectLine(error: Error): void {
+    for (let call = this.#line.shift(); call !== undefined; call = this.#line.shift()) {
+      this.#heldBytes -= bytesOf(call.whole);
+      call.reject(error);
+    }
   }
 
   ack(token: AckToken): void {
@@ -136,6 +168,7 @@ export class ProgramPublisher implements PublishOwner {
   #finish(token: AckToken): Call | undefined {
     const call = this.#taken.get(token);
     this.#taken.delete(token);
+    if (call !== undefined) this.#heldBytes -= bytesOf(call.whole);
     if (this.#line.size + this.#taken.size === 0) this.#whenIdle?.();
     return call;
   }

@@ -497,7 +497,8 @@ export interface Store {
   shardOf(topic: string, publisher: string): ShardNumber;
   /**
    * Routes by topic to a database and by publisher to a shard. `done` in commit order; with
-   * STORE_ARGUMENT_INVALID, at once, where a field is missing or could not be read back as it is.
+   * STORE_ARGUMENT_INVALID, at once, where a field is missing or could not be read back as it is,
+   * and with `refusal` where the quota, the volume or the queue of the log is full.
    */
   append(request: AppendRequest, done: AppendDone): void;
   /** Many at once, and for much less; a store that cannot do it has none. */
@@ -560,7 +561,7 @@ export interface Store {
    * @throws as `checkPositions`.
    */
   subscribe<T>(options: SubscriberOptions<T>): Subscriber<T>;
-  /** TTVs by reference, undefined where the body is gone. Order of the input. Shares turns. */
+  /** TTVs by reference, in order; undefined where the body is gone. Shares turns. @throws STORE_CLOSED. */
   fetch(refs: readonly TtvRef[]): Promise<Array<Ttv | undefined>>;
 
   /** Ends the current generation of every shard of a database (default `messages`). */

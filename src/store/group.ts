@@ -50,7 +50,7 @@ export const groupSettingsDefault: GroupSettings = {
 };
 
 export const groupCounterHelp = {
-  quotaRefusals: "appends refused because their group was over its quota, or the volume low",
+  quotaRefusals: "appends refused for their group's quota, a low volume or a full queue of the log",
   quotaNearTimes: "times a group came near its quota",
   quotaFullTimes: "times a group reached its quota",
   generationsConsumed: "generations dropped near the quota because nobody needed them any more",
@@ -74,6 +74,8 @@ export type GroupParts = {
   readonly volumeBytes: number;
   readonly pendingBytesMax: number;
   readonly log: WriteAheadLog;
+  /** The log's queue is full, and proposals wait in front of it. */
+  readonly isBackedUp?: () => boolean;
   readonly clock: Clock;
   /** Why nothing may be stored now that is not the group's matter: the volume. */
   readonly refusal: () => CodedError | undefined;
@@ -263,9 +265,8 @@ export class Group {
 
   /** Appends are refused whether their callers have asked the gate or not. */
   get isRefusing(): boolean {
-    return (
-      this.#state === "full" || (this.#parts.refusal() ?? this.ofMajority?.appends) !== undefined
-    );
+    if (this.#state === "full" || this.#parts.isBackedUp?.()) return true;
+    return (this.#parts.refusal() ?? this.ofMajority?.appends) !== undefined;
   }
 
   /** The reserve of quota or volume is used up: nothing that lasts is to be added to maps. */

@@ -27,6 +27,7 @@ export type GroupsParts = {
   readonly counters: Record<keyof typeof groupCounterHelp, number>;
   readonly databases: () => readonly OpenDatabase[];
   readonly consumed: () => (() => Promise<ConsumedFloors>) | undefined;
+  readonly isBackedUp: () => boolean;
 };
 
 /** A checkpoint holds no more log than this part of the smallest quota. */
@@ -64,6 +65,7 @@ export class Groups {
           pendingBytesMax: settings.pendingBytesMax,
           volumeBytes: parts.space.totalBytes,
           log: parts.log,
+          isBackedUp: parts.isBackedUp,
           clock: parts.clock,
           refusal: () => this.#keeper?.refusal,
           lastRoomRefusal: () => this.#keeper?.lastRoomRefusal,

@@ -121,8 +121,8 @@ type Waiting = {
 /**
  * Proposals of all shards on their way to the log. When its queue is full they wait here in the order
  * in which they came, over all shards: an entry never gets ahead of one that it relies on, such as a
- * message of the retained value that was proposed before it. Bounded by the gate, which refuses
- * appends long before the log's queue is full.
+ * message of the retained value that was proposed before it. The gate closes long before
+ * that; while any wait here, appends are refused also to who has not asked it.
  */
 export class LogSender {
   readonly #clock: Clock;
@@ -134,6 +134,10 @@ export class LogSender {
   constructor(clock: Clock, sendEarlier?: () => void) {
     this.#clock = clock;
     this.#sendEarlier = sendEarlier;
+  }
+
+  get isBackedUp(): boolean {
+    return this.#waiting.length > 0;
   }
 
   send(proposal: Waiting): void {

@@ -92,9 +92,9 @@ export type OpenLogShard = OpenShard & { readonly log: LogShard };
 export class ShardOpener {
   readonly time: StoreTime;
   readonly hangs: HangWatch;
+  readonly sender: LogSender;
   readonly #parts: ShardOpenerParts;
   readonly #entries: OpenEntries;
-  readonly #sender: LogSender;
   /** The database of each shard whose folder was asked for, and not removed. */
   readonly #housed = new Map<ShardNumber, string>();
   readonly #emptyings = new Map<string, Promise<void>>();
@@ -102,7 +102,7 @@ export class ShardOpener {
   constructor(parts: ShardOpenerParts) {
     this.#parts = parts;
     this.#entries = new OpenEntries(parts.clock);
-    this.#sender = new LogSender(parts.clock, this.#entries.flushMaps);
+    this.sender = new LogSender(parts.clock, this.#entries.flushMaps);
     this.hangs = new HangWatch(parts, parts.slabCounters);
     this.time = new StoreTime(parts.clock, parts.logger);
   }
@@ -412,7 +412,7 @@ export class ShardOpener {
   #makeLocalLog(dir: string, number: ShardNumber, epoch = (): number => 0): LocalLog {
     const { log, logger } = this.#parts;
     const backlogs = new Backlogs({ dir, ...this.#mendParts() });
-    return new LocalLog(number, { log, logger, backlogs, sender: this.#sender, epoch });
+    return new LocalLog(number, { log, logger, backlogs, sender: this.sender, epoch });
   }
 
   /** `member`: of a log shard, whose appends go by the settings of its group. */

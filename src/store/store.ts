@@ -152,6 +152,7 @@ export class LocalStore implements Store {
       counters: this.counters,
       databases: () => this.#databases.list,
       consumed: () => this.#consumed,
+      isBackedUp: (): boolean => opener.sender.isBackedUp,
     });
     const checkpoint = this.#groups.checkpointPolicy(settings.checkpoint);
     this.#checkpointer = new Checkpointer(checkpoint, components);
@@ -507,6 +508,7 @@ export class LocalStore implements Store {
   }
 
   fetch(refs: readonly TtvRef[]): Promise<Array<Ttv | undefined>> {
+    if (this.#isClosed) return Promise.reject(storeErrors.closed());
     return this.catchUp.fetching(refs.length, () => this.#databases.fetch(refs));
   }
 

@@ -106,6 +106,33 @@ test("a close waits as long as calls get on", async () => {
   expect(outcomes).toEqual(Array(2000).fill("fine"));
 });
 
+test("calls beyond the total are refused and counted, and taken again when others have ended", async () => {
+  const settings = { inboundTotalBytesMax: 320 * 1024, publishesMax: 10 };
+  const { world, publish, outcomes, heard } = await start({ settings });
+  for (const round of [1, 2]) {
+    const first = outcomes.length;
+    for (let left = 400; left > 0; left--) publish("kept/a");
+    await world.advance(5000);
+    const taken = outcomes.slice(first).indexOf("BROKER_PUBLISHES_TOO_MANY");
+    expect(taken).toBeGreaterThan(turnMessagesMax);
+    expect(outcomes.slice(first).lastIndexOf("fine")).toBe(taken - 1);
+    expect(heard()).toEqual(Array.from({ length: taken }, (_, at) => `m${first + at}`));
+    const refused = outcomes.filter((outcome) => outcome !== "fine");
+    expect([outcomes.length, refused.length]).toEqual([
+      round * 400,
+      world.broker.counters.publishesTooMany,
+    ]);
+  }
+});
+
+test("a message that is larger than the total is taken by itself", async () => {
+  const { world, publish, outcomes } = await start({ settings: { inboundTotalBytesMax: 16 } });
+  publish("kept/a");
+  publish("kept/a");
+  await world.advance();
+  expect(outcomes).toEqual(["fine", "BROKER_PUBLISHES_TOO_MANY"]);
+});
+
 test("a store that has failed is not waited for", async () => {
   const { world, publish, outcomes } = await start();
   world.store.refusal = storeErrors.failed({ reason: "the disk is gone" });

@@ -19,7 +19,7 @@ import {
   type SubscriptionOptions,
   type Will,
 } from "./packets.ts";
-import { encodeProperties, type Properties, propertyTable } from "./properties.ts";
+import { encodeProperties, noProperties, type Properties, propertyTable } from "./properties.ts";
 import { type ReasonCode, reason } from "./reasons.ts";
 import { joinPacket, writeBinary, writeText } from "./writer.ts";
 
@@ -105,7 +105,9 @@ function writeProperties(
   place: number,
   version: MqttVersion,
 ): void {
-  if (version === 5) body.raw(encodeProperties(properties, place));
+  if (version !== 5) return;
+  if (properties === noProperties) body.varint(0);
+  else body.raw(encodeProperties(properties, place));
 }
 
 function writePacketId(body: ByteWriter, packetId: number): void {

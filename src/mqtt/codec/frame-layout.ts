@@ -5,7 +5,7 @@ import { malformed } from "../errors.ts";
 import { decodeContextDefault } from "./decode-context.ts";
 import { encodePacket } from "./encode.ts";
 import { type MqttVersion, packetTypes, type Qos } from "./packets.ts";
-import type { Properties } from "./properties.ts";
+import { noProperties, type Properties } from "./properties.ts";
 import {
   decodePropertiesAt,
   type InboundPublish,
@@ -83,12 +83,12 @@ export type FrameContent = {
   readonly qos: Qos;
   readonly retain: boolean;
   /** Without `topicAlias` and `subscriptionIdentifiers`, which belong to one connection. */
-  readonly properties?: Properties;
+  readonly properties?: Properties | undefined;
 };
 
 /** A canonical MQTT 5 frame of a value. REQUIRES: the topic is a legal name. */
 export function createFrame(content: FrameContent): StoredFrame {
-  const { topic, payload, qos, retain, properties = {} } = content;
+  const { topic, payload, qos, retain, properties = noProperties } = content;
   const packetId = qos === 0 ? 0 : 1;
   const bytes = encodePacket(
     { type: "publish", topic, payload, qos, retain, dup: false, packetId, properties },

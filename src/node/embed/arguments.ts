@@ -70,10 +70,12 @@ export function checkOptions<T extends object>(
     const reason = `got ${shown(options)}, expected an object`;
     throw nodeErrors.argumentInvalid({ what: `the options of ${call}`, reason });
   }
-  for (const [name, value] of Object.entries(options)) {
+  for (const name of Object.keys(options)) {
+    const value = options[name];
     const rule = Object.hasOwn(known, name) ? (known as Record<string, Rule>)[name] : undefined;
     if (rule === undefined) throw unknownOption(call, name, Object.keys(known));
-    if (value !== undefined) checkArgument(`the option "${name}" of ${call}`, value, rule);
+    if (value === undefined || rule.holds(value)) continue;
+    checkArgument(`the option "${name}" of ${call}`, value, rule);
   }
 }
 

@@ -21,10 +21,24 @@ export class Calls {
     });
   }
 
+  /** @throws what they were abandoned with. */
+  check(): void {
+    if (this.#abandoned !== undefined) throw this.#abandoned;
+  }
+
   /** All that are under way reject with it, and so do later ones. */
   abandon(error: Error): void {
     this.#abandoned ??= error;
     for (const reject of this.#rejects) reject(error);
     this.#rejects.clear();
+  }
+}
+
+/** As an async function that returns `call()`, without the promises that it would add to each. */
+export function rejecting<T>(call: () => Promise<T>): Promise<T> {
+  try {
+    return call();
+  } catch (error) {
+    return Promise.reject(error);
   }
 }

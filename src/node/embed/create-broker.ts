@@ -31,6 +31,7 @@ import {
   type Rules,
   rules,
 } from "./arguments.ts";
+import { rejecting } from "./calls.ts";
 import { type BrokerEventName, type BrokerListener, EventHub } from "./events.ts";
 import type { Inside } from "./inside.ts";
 import { ManualClock } from "./manual-clock.ts";
@@ -288,8 +289,8 @@ class LocalBroker implements EmbeddedBroker {
     return this.close();
   }
 
-  async #inside<T>(call: (inside: Inside) => Promise<T>): Promise<T> {
-    return call(this.#running().inside);
+  #inside<T>(call: (inside: Inside) => Promise<T>): Promise<T> {
+    return rejecting(() => call(this.#running().inside));
   }
 
   async #crash(machine: MemoryMachine): Promise<void> {

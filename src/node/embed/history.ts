@@ -1,9 +1,10 @@
 // Stored messages of the past, in order of time over all shards: one reader for each shard, held back
 // while its next message is not the oldest, merged by time. Ends at what was stored when it began.
 //
-// Memory: one message for each shard. What retention or damage removed is left out, and counted.
+// Memory: `aheadBytesMax` and one message for each shard. What retention or damage removed is left
+// out, and counted.
 
-import type { Clock } from "../../base/index.ts";
+import { type Clock, Queue } from "../../base/index.ts";
 import type { DeliverableTtv, ShardNumber, Store, Subscriber } from "../../store/index.ts";
 import { amountRule, type Rules } from "./arguments.ts";
 import type { Calls } from "./calls.ts";
@@ -39,6 +40,11 @@ export type HistoryParts = {
   readonly lost: (count: number) => void;
 };
 
+/** To read on takes a turn of the event loop, which beside a load is milliseconds. */
+const aheadBytesMax = 64 * 1024;
+/** What a message holds beside its frame. */
+const messageBytes = 256;
+
 export async function* readHistory(
   { store, clock, calls, lost }: HistoryParts,
   filter: string,
@@ -51,12 +57,13 @@ export async function* readHistory(
   const afterUs = Math.min(Math.ceil(fromUs) - 1, Number.MAX_SAFE_INTEGER);
   const readers = [...store.tail()].map(([shard, tailUs]) => {
     const endUs = Math.min(tailUs, Math.ceil(untilUs) - 1);
-    return new ShardReader(store, clock, { shard, filter, afterUs, endUs }, lost);
+    return new ShardReader(store, clock, { shard, filter, afterUs, endUs, countMax }, lost);
   });
   try {
     for (let count = 0; count < countMax; count++) {
-      const oldest = await calls.track(oldestOf(readers));
-      const message = oldest?.take();
+      if (readers.some(isEmpty)) await calls.track(Promise.all(readers.map((one) => one.fill())));
+      calls.check();
+      const message = oldestOf(readers)?.take();
       if (message === undefined) return;
       yield message;
     }
@@ -65,13 +72,11 @@ export async function* readHistory(
   }
 }
 
-async function oldestOf(readers: readonly ShardReader[]): Promise<ShardReader | undefined> {
-  let oldest: ShardReader | undefined;
-  for (const reader of readers) {
-    const timeUs = await reader.nextUs();
-    if (timeUs === undefined) continue;
-    if (oldest === undefined || timeUs < (oldest.head?.timeUs ?? 0)) oldest = reader;
-  }
+const isEmpty = (reader: ShardReader): boolean => reader.isEmpty;
+
+function oldestOf(readers: readonly ShardReader[]): ShardReader | undefined {
+  let oldest = readers[0];
+  for (const reader of readers) if (reader.nextUs < (oldest?.nextUs ?? 0)) oldest = reader;
   return oldest;
 }
 
@@ -81,15 +86,18 @@ type ShardRange = {
   readonly afterUs: number;
   /** Inclusive. */
   readonly endUs: number;
+  readonly countMax: number;
 };
 
-/** The messages of one shard, one at a time. */
+/** The messages of one shard, a few ahead. */
 class ShardReader {
-  head: InsideMessage | undefined;
+  readonly #ahead = new Queue<InsideMessage>();
   readonly #subscriber: Subscriber<undefined>;
   readonly #range: ShardRange;
   readonly #clock: Clock;
   #isOver = false;
+  /** Of what was read since there was nothing ahead. */
+  #readBytes = 0;
   #told: (() => void) | undefined;
 
   constructor(store: Store, clock: Clock, range: ShardRange, lost: HistoryParts["lost"]) {
@@ -118,21 +126,27 @@ class ShardReader {
     });
   }
 
-  /** Time of the next message; undefined at the end. */
-  async nextUs(): Promise<number | undefined> {
-    while (this.head === undefined && !this.#isOver) {
+  /** More may come, and must be read before anything is given. */
+  get isEmpty(): boolean {
+    return this.#ahead.size === 0 && !this.#isOver;
+  }
+
+  /** Time of the next message; infinite at the end. */
+  get nextUs(): number {
+    return this.#ahead.first?.timeUs ?? Number.POSITIVE_INFINITY;
+  }
+
+  async fill(): Promise<void> {
+    while (this.isEmpty) {
       await new Promise<void>((resolve) => {
         this.#told = resolve;
         this.#subscriber.wake();
       });
     }
-    return this.head?.timeUs;
   }
 
   take(): InsideMessage | undefined {
-    const { head } = this;
-    this.head = undefined;
-    return head;
+    return this.#ahead.shift();
   }
 
   close(): void {
@@ -145,13 +159,16 @@ class ShardReader {
       this.#end();
       return true;
     }
-    if (this.head !== undefined) return false;
-    this.head = messageOf(ttv);
+    const { size } = this.#ahead;
+    if (size === 0) this.#readBytes = 0;
+    if (this.#readBytes >= aheadBytesMax || size >= this.#range.countMax) return false;
+    this.#readBytes += messageBytes + ttv.frame.length;
+    this.#ahead.push(messageOf(ttv));
     this.#tell();
     return true;
   }
 
-  // What was offered before the end was told must be taken first; it is in `head` by then.
+  // What was offered before the end was told must be taken first; it is ahead by then.
   #end(): void {
     this.#isOver = true;
     this.#tell();

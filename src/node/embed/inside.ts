@@ -9,7 +9,7 @@ import { escapeLevel, type MapEntry, type MapTransaction, type Store } from "../
 import { parseTopicFilter, parseTopicName } from "../../topic/index.ts";
 import { nodeErrors } from "../errors.ts";
 import { amountRule, checkArgument, checkOptions, rules } from "./arguments.ts";
-import { Calls } from "./calls.ts";
+import { Calls, rejecting } from "./calls.ts";
 import { type HistoryOptions, historyRules, type InsideHistory, readHistory } from "./history.ts";
 import {
   checkPublishOptions,
@@ -32,7 +32,8 @@ export interface Inside {
   /**
    * Resolves when the message is durable, as far as anybody durable wants it, and was handed to who
    * is connected. Calls keep their order as the messages of a client do, and wait for room as those.
-   * @throws TOPIC_NAME_INVALID, STORE_* where it was not stored within `mqtt.publishWait`.
+   * @throws TOPIC_NAME_INVALID, STORE_* where it was not stored within `mqtt.publishWait`,
+   * BROKER_PUBLISHES_TOO_MANY where earlier calls hold `mqtt.inboundTotalBytesMax`.
    */
   publish(topic: string, payload: string | Uint8Array, options?: PublishOptions): Promise<void>;
   /**
@@ -80,18 +81,16 @@ export class InsideFace implements Inside {
     this.#parts = parts;
   }
 
-  async publish(
-    topic: string,
-    payload: string | Uint8Array,
-    options: PublishOptions = {},
-  ): Promise<void> {
-    this.#checkOpen();
-    checkArgument("the topic of publish", topic, rules.text);
-    checkArgument("the payload of publish", payload, payloadRule);
-    checkPublishOptions(options);
-    parseTopicName(topic);
-    this.#publisher ??= this.#parts.broker.createPublisher();
-    await this.#calls.track(this.#publisher.publish(frameOf(topic, payload, options)));
+  publish(topic: string, payload: string | Uint8Array, options: PublishOptions = {}) {
+    return rejecting(() => {
+      this.#checkOpen();
+      checkArgument("the topic of publish", topic, rules.text);
+      checkArgument("the payload of publish", payload, payloadRule);
+      checkPublishOptions(options);
+      parseTopicName(topic);
+      this.#publisher ??= this.#parts.broker.createPublisher();
+      return this.#publisher.publish(frameOf(topic, payload, options));
+    });
   }
 
   async subscribe(
@@ -172,6 +171,7 @@ export class InsideFace implements Inside {
   abandon(error: Error): void {
     this.#gone ??= error;
     this.#calls.abandon(error);
+    this.#publisher?.abandon(error);
     this.#histories.abandon(error);
     for (const subscription of this.#subscriptions) subscription.abandon(error);
   }

@@ -42,7 +42,7 @@ const publishRules: Rules<PublishOptions> = {
 /** @throws NODE_ARGUMENT_INVALID. */
 export function checkPublishOptions(options: PublishOptions): void {
   checkOptions<PublishOptions>("publish", options, publishRules);
-  const reason = publishPropertiesFault(options.properties ?? {});
+  const reason = options.properties && publishPropertiesFault(options.properties);
   if (reason === undefined) return;
   throw nodeErrors.argumentInvalid({ what: "the properties of publish", reason });
 }
@@ -52,23 +52,22 @@ export const payloadRule: Rule = {
   holds: (value) => typeof value === "string" || value instanceof Uint8Array,
 };
 
-export function messageOf(ttv: Ttv): InsideMessage {
-  const { topic, qos, retain, publisher, timeUs, form, frame, expiryOffset } = ttv;
-  const facts = { topic, qos, retain, publisher, timeUs };
-  if (form === "raw") return { payload: Buffer.from(frame), properties: {}, ...facts };
+/** `sent`: how it reaches its receiver, where that is not as it was published. */
+export function messageOf(ttv: Ttv, sent: Pick<Ttv, "qos" | "retain"> = ttv): InsideMessage {
+  const { topic, publisher, timeUs, form, frame, expiryOffset } = ttv;
   const stored = { bytes: frame, version: form === "v5" ? 5 : 4, expiryOffset } as const;
-  const payload = Buffer.from(framePayload(stored));
+  const payload = Buffer.from(form === "raw" ? frame : framePayload(stored));
   const properties = form === "v5" ? frameProperties(stored) : {};
-  return { payload, properties, ...facts };
+  return { payload, properties, topic, qos: sent.qos, retain: sent.retain, publisher, timeUs };
 }
 
 /** In the form in which the broker publishes by itself. */
 export function frameOf(
   topic: string,
   payload: string | Uint8Array,
-  { qos = 1, retain = false, properties = {} }: PublishOptions,
+  { qos = 1, retain = false, properties }: PublishOptions,
 ): Will {
-  const bytes = Buffer.from(payload as Uint8Array);
+  const bytes = Buffer.isBuffer(payload) ? payload : Buffer.from(payload as Uint8Array);
   const frame = createFrame({ topic, payload: bytes, qos, retain, properties });
   return {
     topic,
@@ -77,7 +76,7 @@ export function frameOf(
     delayS: 0,
     version: 5,
     frame: frame.bytes,
-    messageExpiryS: properties.messageExpiryS,
+    messageExpiryS: properties?.messageExpiryS,
     expiryOffset: frame.expiryOffset,
   };
 }

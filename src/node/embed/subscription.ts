@@ -76,7 +76,7 @@ export type SubscriptionRequest = {
 type Arrived = {
   readonly message: InsideMessage;
   readonly expiryUs: number;
-  readonly delivery: Delivery;
+  readonly packetId: number;
 };
 
 type Waiting = {
@@ -154,7 +154,7 @@ class LoopLink implements SessionLink, InsideSubscription {
   readonly #released = new Set<number>();
   #session: Session | undefined;
   /** Given to the loop and not acknowledged yet. */
-  #current: Delivery | undefined;
+  #current: Pick<Delivery, "packetId" | "qos"> | undefined;
   /** Calls of `next`, in their order; bounded by the loop, which as a rule makes one at a time. */
   readonly #waiting: Waiting[] = [];
   #forgetSignal: () => void = () => undefined;
@@ -192,9 +192,8 @@ class LoopLink implements SessionLink, InsideSubscription {
       this.#isFull = true;
       return "full";
     }
-    const { qos, retain } = delivery;
-    const message = { ...messageOf(ttv), qos, retain };
-    this.#arrived.push({ message, expiryUs: ttv.expiryUs, delivery: { ...delivery } });
+    const { packetId } = delivery;
+    this.#arrived.push({ message: messageOf(ttv, delivery), expiryUs: ttv.expiryUs, packetId });
     // Not at once: a session must not be called back from within.
     if (this.#waiting.length > 0) queueMicrotask(() => this.#give());
     return "sent";
@@ -274,7 +273,7 @@ class LoopLink implements SessionLink, InsideSubscription {
       if (arrived !== undefined) {
         // Asked for before the one in front of it was given.
         this.acknowledge();
-        this.#current = arrived.delivery;
+        this.#current = { packetId: arrived.packetId, qos: arrived.message.qos };
         waiting.resolve({ done: false, value: this.#asOfNow(arrived) });
         this.#makeRoom();
         continue;

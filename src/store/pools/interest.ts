@@ -331,8 +331,8 @@ export class InterestTable<Use> implements InterestFace {
     } finally {
       this.#loads.delete(met);
     }
-    for (const row of this.#rows()) {
-      if (met.hasBits(wordOf(row), bitOf(row))) continue;
+    for (let row = 1; row < this.#rowsEnd; row++) {
+      if (met.hasBits(wordOf(row), bitOf(row)) || !this.#filters.has(row)) continue;
       const latestUs = Math.max(this.#times().lastMatchUs(ordinal, row), store.checkpoint.timeUs);
       this.#times().set(ordinal, row, matchedAt(latestUs));
       // A filter without a row gets one, so that the next start knows it exactly.
@@ -452,8 +452,10 @@ function encodeRow({ lastMatchUs, lastLastingUs, expiredUs }: RowTimes): Buffer 
 
 /** A row of one time says nothing of expiries: all may last. */
 function decodeRow(bytes: Buffer): RowTimes {
-  const time = (at: number): number => readU64(bytes, 8 * at);
-  const lastMatchUs = time(0);
-  if (bytes.length < 24) return { lastMatchUs, lastLastingUs: lastMatchUs, expiredUs: 0 };
-  return { lastMatchUs, lastLastingUs: time(1), expiredUs: time(2) };
+  const isWhole = bytes.length >= 24;
+  return {
+    lastMatchUs: readU64(bytes, 0),
+    lastLastingUs: readU64(bytes, isWhole ? 8 : 0),
+    expiredUs: isWhole ? readU64(bytes, 16) : 0,
+  };
 }

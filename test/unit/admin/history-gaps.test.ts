@@ -116,7 +116,9 @@ test("an export reports what was gone before it counted, also across a pause", a
 });
 
 test("a program's history counts what was dropped while it read", async () => {
-  const { world, clock, store, drop } = await stored();
+  // More than it reads ahead.
+  const each = 400;
+  const { world, clock, store, drop } = await stored(each);
   const inside = new InsideFace({ store, clock, broker: world.broker });
   const countOf = async (messages: AsyncIterable<unknown>) => {
     let count = 0;
@@ -128,9 +130,9 @@ test("a program's history counts what was dropped while it read", async () => {
   expect(messages.lostCount).toBe(0);
   await drop(2);
   const count = 1 + (await clock.complete(countOf(messages)));
-  expect(count).toBeLessThan(12);
-  expect(messages.lostCount).toBeGreaterThanOrEqual(12 - count);
-  expect(messages.lostCount).toBeLessThanOrEqual(8);
+  expect(count).toBeLessThan(3 * each);
+  expect(messages.lostCount).toBeGreaterThanOrEqual(3 * each - count);
+  expect(messages.lostCount).toBeLessThanOrEqual(2 * each);
   const empty = inside.history("a/#", { fromUs: 2, untilUs: 2 });
   expect([await clock.complete(countOf(empty)), empty.lostCount]).toEqual([0, 0]);
 });

@@ -33,3 +33,10 @@ describe.each(Object.entries(works))("%s", (_, work) => {
     expect(await clock.complete(outcome)).toMatchObject({ code: "STORE_CLOSED" });
   });
 });
+
+test("a closed store fetches nothing", async () => {
+  const { clock, store, shard } = await withSealedSlab();
+  await clock.complete(store.close());
+  const fetched = store.fetch([{ shard, generation: 1, stream: 0, timeUs: 1 }]);
+  await expect(fetched).rejects.toMatchObject({ code: "STORE_CLOSED" });
+});

@@ -6,6 +6,7 @@ import {
   MemoryMachine,
   openLocalStore,
 } from "../../../src/store/index.ts";
+import { codeOf } from "../../support/embedded.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -162,6 +163,33 @@ describe("a store that is used without types", () => {
     m.kill();
     expect((await m.boot()).store.refusal).toBeUndefined();
   });
+});
+
+test.each<[string, Call]>([
+  ["appends", appendWith({ frame: Buffer.alloc(1024) })],
+  ["runs", runWith({ topics: ["t"], bytes: Buffer.alloc(1024), starts: [0, 1024] })],
+])("%s that heed no refusal are refused once the log's queue is full", async (_, call) => {
+  const m = new StoreMachine({
+    seed: 1,
+    store: { shards: 1, pendingBytesMax: 64 * 1024 },
+    log: { pendingBytesMax: 128 * 1024 },
+    segmentBytes: 4 * 1024 * 1024,
+  });
+  const { store } = await m.boot();
+  const calls = Array.from({ length: 5000 }, () => codeOf(call(store)));
+  const codes = await m.clock.complete(Promise.all(calls));
+  const taken = codes.indexOf("STORE_WRITE_BUFFER_FULL");
+  expect(taken).toBeGreaterThan(100);
+  expect(taken).toBeLessThan(2500);
+  expect(new Set(codes.slice(0, taken))).toEqual(new Set(["fine"]));
+  expect(new Set(codes.slice(taken))).toEqual(new Set(["STORE_WRITE_BUFFER_FULL"]));
+  expect(store.counters.quotaRefusals).toBe(5000 - taken);
+
+  await m.clock.complete(call(store));
+  m.kill();
+  const reader = new Reader((await m.boot()).store, ["#"], new Map());
+  await m.clock.runUntil(() => reader.subscriber.atTail);
+  expect(reader.values).toHaveLength(taken + 1);
 });
 
 test("a store alone opens though its lock is damaged, and is locked again", async () => {

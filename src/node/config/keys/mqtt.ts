@@ -16,7 +16,7 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     max: 8 * mib,
   }),
   inboundTotalBytesMax: size({
-    doc: "Bytes of all large packets that have come in part. Beyond: 0x97 for the silent; at four times, for any. Uploads for the store begin by a 32nd of it at a time.",
+    doc: "Bytes of all large packets that have come in part. Beyond: 0x97 for the silent; at four times, for any. Uploads for the store begin by a 32nd of it at a time. Calls of an embedding program's `publish` may hold as much; beyond, they are refused.",
     reload: "restart",
     fallback: "512MiB",
     min: mib,

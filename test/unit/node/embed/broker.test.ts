@@ -175,6 +175,36 @@ test("history gives what was stored, in order of time over all publishers, withi
   expect(await all(broker.history("nothing/here"))).toEqual([]);
 });
 
+test("history takes a turn of the event loop for many messages, and not for all", async () => {
+  const broker = await open();
+  await (await broker.subscribe("h/#", { name: "keeper" })).close();
+  const texts = Array.from({ length: 3000 }, (_, at) => `${at}`);
+  await Promise.all(texts.map((text, at) => broker.publish(`h/${at % 3}`, text)));
+  let turn = 0;
+  let ticker = setImmediate(function tick() {
+    turn++;
+    ticker = setImmediate(tick);
+  });
+  const byTurn = new Map<number, string[]>();
+  for await (const { payload } of broker.history("h/#")) {
+    byTurn.set(turn, [...(byTurn.get(turn) ?? []), payload.toString()]);
+  }
+  clearImmediate(ticker);
+  expect([...byTurn.values()].flat()).toEqual(texts);
+  expect(byTurn.size).toBeGreaterThan(10);
+  expect(byTurn.size).toBeLessThan(50);
+});
+
+test("a payload may be changed as soon as publish has returned", async () => {
+  const broker = await open();
+  const messages = await broker.subscribe("p", { name: "n" });
+  const payload = Buffer.from("first");
+  const published = broker.publish("p", payload);
+  payload.fill("x");
+  await published;
+  expect(await take(messages, 1)).toEqual(["first"]);
+});
+
 test("racing transactions of one owner all come through, and owners do not see each other", async () => {
   const broker = await open();
   const increment = () =>

@@ -218,13 +218,12 @@ test("a reader of the past hears of a close and of a power cut", async () => {
     expect((await history.next()).value?.payload.toString()).toBe("0");
     const next = codeOf(history.next().then(() => history.next()));
     const ended = broker[end]();
-    expect(["fine", code]).toContain(await next);
-    expect([code, undefined]).toContain(await codeOf(readOn(history)).then(codeOrEnd));
+    // Also of what it has read ahead it gives no more.
+    const codes = [await next, await codeOf(readOn(history))];
+    expect(codes.filter((each) => each !== "fine")).toEqual([code]);
     await ended;
   }
 });
-
-const codeOrEnd = (code: unknown): unknown => (code === "fine" ? undefined : code);
 
 async function readOn(history: AsyncGenerator<InsideMessage, void, void>): Promise<void> {
   for await (const _ of history);

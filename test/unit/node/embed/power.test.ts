@@ -4,7 +4,7 @@
 import { expect, test } from "vitest";
 import { SeededRandom } from "../../../../src/base/index.ts";
 import type { EmbeddedBroker } from "../../../../src/node/index.ts";
-import { beginConnect, connectTo, openBroker } from "../../../support/embedded.ts";
+import { beginConnect, codeOf, connectTo, openBroker } from "../../../support/embedded.ts";
 
 const count = 60;
 const rounds = 12;
@@ -245,4 +245,12 @@ test("the close of a loop that is under way ends with a crash", async () => {
   const closing = (await broker.subscribe("t", { name: "n" })).close();
   await broker.crash();
   expect(await Promise.race([closing, "hangs"])).toBeUndefined();
+});
+
+test("publishes end with a crash, also those that had not had their turn", async () => {
+  const broker = await openBroker();
+  await (await broker.subscribe("t", { name: "n" })).close();
+  const calls = Array.from({ length: 600 }, () => codeOf(broker.publish("t", "v")));
+  await broker.crash();
+  expect(new Set(await Promise.all(calls))).toEqual(new Set(["NODE_CRASHED"]));
 });
