@@ -73,7 +73,7 @@ export type BrokerComponents = {
   readonly rightsSource?: RightsSource | undefined;
   /** Of the program around, asked in this order. */
   readonly hooks?: readonly Hooks[];
-  /** A user that nobody may log in as: the program's own. */
+  /** The program's own user: nobody may log in as it, nor have a client id under `USER/`. */
   readonly reservedUser?: string;
   /** Told in `$SYS/broker/version`. */
   readonly version?: string;

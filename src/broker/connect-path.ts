@@ -27,9 +27,11 @@ export function clientIdOf(packet: ConnectPacket, random: Random): string {
 export function clientIdFault(
   clientId: string,
   { clientIdBytesMax }: Pick<BrokerSettings, "clientIdBytesMax">,
+  reservedUser: string | undefined,
 ): ReasonCode | undefined {
   const isTooLong = Buffer.byteLength(clientId) > clientIdBytesMax;
-  return isTooLong ? reason.clientIdentifierNotValid : undefined;
+  const isReserved = reservedUser !== undefined && clientId.startsWith(`${reservedUser}/`);
+  return isTooLong || isReserved ? reason.clientIdentifierNotValid : undefined;
 }
 
 /** The right to publish a will is asked for when it is given, and again when it is published. */

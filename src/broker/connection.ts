@@ -273,7 +273,7 @@ export class ClientConnection
     this.client = { clientId, user: undefined };
     this.#tap.connect(packet, this.#terms.name);
     const elsewhere = this.#parts.moves.elsewhere(this.#terms.name);
-    const fault = elsewhere?.reasonCode ?? clientIdFault(clientId, settings);
+    const fault = elsewhere?.reasonCode ?? clientIdFault(clientId, settings, reservedUser);
     if (fault !== undefined) return this.#core.refuseConnect(fault, elsewhere?.properties);
     const { userName, password } = packet;
     const { certificate } = this.#transport;

@@ -117,7 +117,7 @@ export async function prepareServing(
       closer.own(broker);
       broker.start();
       // Loops of the program end while the broker can still take their acknowledgements.
-      const inside = closer.own(new InsideFace({ store, clock, broker }));
+      const inside = closer.own(new InsideFace({ store, clock, broker, node: nodes?.node }));
       const listeners = closer.own(
         await openListeners(settings, {
           listen: (name, at, options) => broker.listen(at, security.termsOf(name), options),

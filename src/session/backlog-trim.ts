@@ -15,15 +15,16 @@ import type {
   SubscriberPort,
   TtvRef,
 } from "../store/index.ts";
-import type { Subscription } from "./api.ts";
+import type { SessionLink, Subscription } from "./api.ts";
 import type { SessionContext } from "./context.ts";
-import { chooseDelivery, isExpired } from "./core/choose.ts";
+import { type Choice, chooseDelivery, isExpired } from "./core/choose.ts";
 
 /** `tail`: as far as this node had applied by then. */
 export type Return = { readonly tail: Positions; readonly wallUs: number };
 
 export type Backlog = {
   readonly clientId: string;
+  readonly link: Pick<SessionLink, "unfit" | "awaitsRules">;
   readonly filters: readonly SubscriberFilter<Subscription>[];
   readonly positions: Positions;
   /** When the client came back: what is later has not waited for it. */
@@ -109,9 +110,17 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
     if (this.#backlog.isInFlight(ttv.ref)) return true;
     const choice = chooseDelivery(ttv, matches, this.#backlog.clientId);
     if (choice === undefined || !choice.owed || isExpired(ttv, clock.wallUs())) return true;
+    if (this.#isDenied(ttv, choice)) return true;
     if (this.#newest.size > timesFreeMax && !trimPlaces.take(this)) return false;
     this.#newest.add(shard, ttv.timeUs);
     return true;
+  }
+
+  /** Not by rules that may be stale: what lies before the cut would be lost without a count. */
+  #isDenied(ttv: DeliverableTtv, { qos, retain, identifiers }: Choice): boolean {
+    const { link } = this.#backlog;
+    const delivery = { qos, retain, dup: false, packetId: 1, subscriptionIds: identifiers };
+    return link.unfit(ttv, delivery) === "denied" && link.awaitsRules?.() !== true;
   }
 
   moved(shard: number, positionUs: number): void {

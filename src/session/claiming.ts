@@ -4,7 +4,7 @@
 // REQUIRES, everywhere: the client's turn at the turnstile.
 
 import { isCodedError } from "../base/index.ts";
-import type { MapWrite } from "../store/index.ts";
+import type { MapWrite, Positions } from "../store/index.ts";
 import type { ConnectRequest, SessionLink, Will } from "./api.ts";
 import { logRefsOf, reachRefs } from "./bodies.ts";
 import type { SessionContext } from "./context.ts";
@@ -115,11 +115,13 @@ export class Claiming {
     const { context, wills } = this.#parts;
     const { keys } = stored;
     if (context.store.isShared) await this.#reachLogs(stored);
-    const cursor = livingCursor(stored, context.store.logShards);
     await context.groups.resolve(request.clientId, stored.inFlight);
+    const tail = context.store.tail();
+    const hasGone = hasGoneShards(stored.cursor, tail);
+    const cursor = hasGone ? livingCursor(stored, context.store.logShards) : stored.cursor;
     const claim = this.#claimRecord(request, stored.incarnation);
     const reservation = this.#createReservation(link, this.#inheritedIds(stored));
-    const ids = reservation.renewal(this.#horizon(context.store.tail()), stored.cursor);
+    const ids = reservation.renewal(this.#horizon(tail), stored.cursor);
     const fire =
       willToFire === undefined ? undefined : wills.mark(stored.claim, stored.epoch, willToFire);
     const hasWill = request.will !== undefined || stored.will !== undefined;
@@ -137,6 +139,8 @@ export class Claiming {
     const epoch = await this.#claim(request.clientId, { writes, guards });
     reservation.committed(ids);
     context.counters.sessionsResumed++;
+    // What a dropped database has taken is not kept apart from earlier losses.
+    if (hasGone && stored.dropped > 0) link.lost?.(stored.dropped);
     const session = this.#session(request, link, { ...stored, cursor, claim, epoch }, reservation);
     return { session, marked: fire?.marked };
   }
@@ -241,9 +245,13 @@ function willWrite({ will }: ConnectRequest, keys: SessionKeys): MapWrite {
   return { key: keys.will, value: will && encodeWill(will) };
 }
 
+function hasGoneShards(cursor: Positions, tail: Positions): boolean {
+  for (const shard of cursor.keys()) if (!tail.has(shard)) return true;
+  return false;
+}
+
 /** Without the shards of dropped databases, unless something of them is in flight. */
 function livingCursor({ cursor, inFlight }: StoredSession, shards: readonly number[]) {
-  if (cursor.size <= shards.length) return cursor;
   const refs = logRefsOf(inFlight.map(({ record }) => record.source));
   const living = new Set([...shards, ...refs.map(({ shard }) => shard)]);
   return new Map([...cursor].filter(([shard]) => living.has(shard)));

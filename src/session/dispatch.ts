@@ -7,9 +7,9 @@
 // - What was recorded above the stored cursor is recognised when it comes again.
 // - Owed messages come first, then live and retained ones in turn; shared groups may go before both.
 // - What is not stored does not overtake what is, of the same publisher, topic and QoS.
+// - What the cursor has jumped over must not come behind later ones: these wait until it is durable.
 // - Nothing is taken before `open` and after `stop`.
 
-import type { Clock } from "../base/index.ts";
 import type {
   DeliverableTtv,
   MissedReport,
@@ -20,11 +20,18 @@ import type {
   TtvRef,
   TtvRun,
 } from "../store/index.ts";
-import type { MessageRun, Subscription } from "./api.ts";
+import type { MessageRun, SessionLink, Subscription } from "./api.ts";
 import { BacklogTrim, type Return } from "./backlog-trim.ts";
 import { hasRoomForRetained, sourceOfRetained } from "./bodies.ts";
 import type { SessionContext } from "./context.ts";
-import { type Choice, chooseDelivery, chooseRetained, isExpired } from "./core/choose.ts";
+import {
+  bringsAll,
+  type Choice,
+  chooseDelivery,
+  chooseRetained,
+  hasAnyExpired,
+  isExpired,
+} from "./core/choose.ts";
 import type { InFlight } from "./core/in-flight.ts";
 import type { Outbound } from "./core/outbound.ts";
 import { runIdentifiersMax } from "./core/plain-sender.ts";
@@ -38,6 +45,7 @@ import type { Reservation } from "./core/reservation.ts";
 import { Pump } from "./pump.ts";
 import { Resends } from "./resends.ts";
 import type { RetainedJobs } from "./retained-jobs.ts";
+import { dropQos0 } from "./sending.ts";
 import { type Unstored, UnstoredLines } from "./unstored-lines.ts";
 
 /** The session, as its dispatch sees it. */
@@ -47,14 +55,10 @@ export interface DispatchHost {
   filters(): SubscriberFilter<Subscription>[];
   /** The one in effect. */
   subscription(filter: string): Subscription | undefined;
-  /** As `SessionLink.isBackedUp`. */
-  isBackedUp(): boolean;
   /** Owed messages have had the free slots, and new ones are next. */
   beginTurn(): void;
   /** Slots may have become free. */
   freed(): void;
-  /** So many messages were gone before they were taken. */
-  lost(count: number): void;
   /** Records have changed. `urgent`: sending waits for them. */
   changed(urgent: boolean): void;
   /** The reservation wants a new record. */
@@ -63,6 +67,7 @@ export interface DispatchHost {
 
 export type DispatchParts = {
   readonly host: DispatchHost;
+  readonly link: SessionLink;
   readonly outbound: Outbound;
   readonly reservation: Reservation;
   readonly jobs: RetainedJobs;
@@ -90,6 +95,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
   /** Where the backlog ends, until it is trimmed. */
   #trimUntil: Return | undefined;
   #state: "waiting" | "open" | "stopped" = "waiting";
+  /** Of the cursor, by a trim or a purge; undefined once it is durable. */
+  #jump: "unwritten" | "writing" | undefined;
   #cursorChanged = false;
   #passedForGood = false;
   #liveWaits = false;
@@ -135,13 +142,14 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   /** Since `collected` it has passed what must not be met again: lost, purged, recorded. */
   get hasPassedForGood(): boolean {
-    return this.#passedForGood;
+    return this.#passedForGood || this.#jump === "unwritten";
   }
 
   /** The cursor is being written as it stands. Before the records are collected. */
   collected(): void {
     this.#cursorChanged = false;
     this.#passedForGood = false;
+    if (this.#jump === "unwritten") this.#jump = "writing";
     if (this.#heldRetained !== undefined && !this.#parts.jobs.isInDoubt) {
       for (const entry of this.#heldRetained) this.#parts.outbound.table.forgotten(entry);
       this.#heldRetained = undefined;
@@ -154,8 +162,20 @@ export class Dispatch implements SubscriberPort<Subscription> {
     }
   }
 
+  /** What was collected last is durable. */
+  committed(): void {
+    if (this.#jump === "writing") this.#jump = undefined;
+    this.pump();
+  }
+
   wantCursorWritten(): void {
     this.#cursorChanged = true;
+    if (this.#jump === "writing") this.#jump = "unwritten";
+  }
+
+  #jumped(): void {
+    this.#jump = "unwritten";
+    this.#moved(true);
   }
 
   /** In flight, from a record: what lies above the cursor was dispatched before an unclean end. */
@@ -221,11 +241,10 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#trim?.close();
     this.#trim = undefined;
     this.#trimUntil = undefined;
-    this.#passedForGood = true;
     this.#subscriber?.close();
     this.#subscriber = undefined;
     for (const [shard, timeUs] of this.#context.store.tail()) this.#cursor.set(shard, timeUs);
-    this.pump();
+    this.#jumped();
   }
 
   /** What was not sent yet of these shards is lost to it. */
@@ -262,7 +281,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   /** What goes alike and below QoS 2, at once; all else, and what needs a second look, one by one. */
   offerRun(run: TtvRun, matches: readonly Subscription[]): number | "full" {
-    const { host, outbound, jobs, reservation } = this.#parts;
+    const { host, link, outbound, jobs, reservation } = this.#parts;
     if (this.#state === "stopped" || this.#recovered?.size || !jobs.isIdle) return 0;
     if (run.retain || hasAnyExpired(run, this.#context.clock)) return 0;
     if (matches.some(({ noLocal }) => noLocal) && run.hasAnyOf(host.clientId)) return 0;
@@ -278,7 +297,9 @@ export class Dispatch implements SubscriberPort<Subscription> {
     const dup = choice.owed && reservation.inDoubt(shard, run.timeUs(0));
     if (dup && (choice.qos === 0 || !reservation.inDoubt(shard, lastUs))) return 0;
     if (choice.owed && !reservation.allows(shard, lastUs)) return 0;
-    if (choice.qos === 1 ? !outbound.admits(run.frameBytes(0)) : choice.owed && host.isBackedUp()) {
+    if (
+      choice.qos === 1 ? !outbound.admits(run.frameBytes(0)) : choice.owed && link.isBackedUp?.()
+    ) {
       this.#liveWaits = true;
       this.renewIfWanted();
       return "full";
@@ -333,7 +354,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   /** True: the message is dealt with and the cursor may pass it. */
   #take(ttv: DeliverableTtv, matches: readonly Subscription[]): boolean {
-    const { host, jobs, outbound, reservation } = this.#parts;
+    const { host, link, jobs, outbound, reservation } = this.#parts;
     const { shard, generation, stream, timeUs } = ttv.ref;
     if (this.#recovered?.size && this.#recovered.delete(`${shard}:${ttv.timeUs}`)) {
       this.#passedForGood = true;
@@ -350,14 +371,14 @@ export class Dispatch implements SubscriberPort<Subscription> {
     const inDoubt = reservation.inDoubt(shard, ttv.timeUs);
     // At most once: what may have been sent at QoS 0 is not sent again.
     if (choice.qos === 0 && choice.owed && inDoubt) return this.#pass(matches);
-    if (choice.qos === 0 && choice.owed && host.isBackedUp()) return false;
+    if (choice.qos === 0 && choice.owed && link.isBackedUp?.()) return false;
     if (choice.owed && choice.qos < 2 && !reservation.allows(shard, ttv.timeUs)) return false;
     // At QoS 2 too: before its options changed it may have been sent at QoS 1.
     const source = { kind: "log", ref: { shard, generation, stream, timeUs } } as const;
     if (outbound.dispatch({ message: ttv, choice, source, dup: inDoubt }) === "wait") {
       // What is owed lies in the store, also at QoS 0: to wait costs nothing.
       if (choice.owed || outbound.blocked) return false;
-      this.#context.counters.qos0Dropped++;
+      dropQos0(this.#context, link);
     } else jobs.noteLive(ttv, { shard, timeUs, bringsNext: matches.some(bringsAll) });
     // No Local may have left only QoS 0 of it.
     if (!choice.owed) this.#pass(matches);
@@ -383,13 +404,13 @@ export class Dispatch implements SubscriberPort<Subscription> {
   #lost(count: number): void {
     this.#dropped += count;
     this.#passedForGood = true;
-    this.#parts.host.lost(count);
+    this.#parts.link.lost?.(count);
     this.#moved();
   }
 
-  #moved(): void {
+  #moved(urgent = false): void {
     this.#cursorChanged = true;
-    this.#parts.host.changed(false);
+    this.#parts.host.changed(urgent);
   }
 
   renewIfWanted(): void {
@@ -410,15 +431,15 @@ export class Dispatch implements SubscriberPort<Subscription> {
       this.#sendUnstored({ message, subscriptions, afterUs: 0 });
       return true;
     }
-    const { store } = this.#context;
-    const shard = store.shardOf(message.topic, message.publisher);
+    const { link } = this.#parts;
+    const shard = this.#context.store.shardOf(message.topic, message.publisher);
     const afterUs = this.#waitingUntilUs(shard, subscriptions);
     const unstored = { message, subscriptions, afterUs };
     if (afterUs === 0 && this.#unstored?.has(shard) !== true) {
       this.#sendUnstored(unstored);
       return true;
     }
-    this.#unstored ??= new UnstoredLines(this.#context, (next) => this.#sendUnstored(next));
+    this.#unstored ??= new UnstoredLines(this.#context, link, (next) => this.#sendUnstored(next));
     this.#unstored.add(shard, unstored);
     // The time is only a bound: no offer may come for it.
     this.#pumps.soon(() => this.pump());
@@ -459,7 +480,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   /** Through the window's queue, where stored ones may stand. */
   #sendUnstored({ message, subscriptions }: Unstored): void {
-    const { host, outbound, jobs } = this.#parts;
+    const { host, link, outbound, jobs } = this.#parts;
     const { counters, clock } = this.#context;
     const left = subscriptions.filter(({ filter }) => host.subscription(filter) !== undefined);
     const choice = chooseDelivery(message, left, host.clientId);
@@ -469,7 +490,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     }
     const outcome = choice && outbound.dispatch({ message, choice, source: nowhere, dup: false });
     if (outcome === "taken") jobs.noteLive(message);
-    else counters.qos0Dropped++;
+    else dropQos0(this.#context, link);
   }
 
   // -------------------------------------------------------------- going on
@@ -495,7 +516,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     }
     if (outbound.resuming) return;
     this.#parts.host.beginTurn();
-    if (this.#trim !== undefined) return;
+    if (this.#trim !== undefined || this.#jump !== undefined) return;
     if (this.#subscriber === undefined) {
       if (this.#trimUntil !== undefined) {
         this.#startTrim(this.#trimUntil);
@@ -553,8 +574,9 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   /** Before the first delivery of a resumed session: what is above `backlogMax` is passed over. */
   #startTrim(until: Return): void {
-    const { host } = this.#parts;
+    const { host, link } = this.#parts;
     const backlog = {
+      link,
       clientId: host.clientId,
       filters: host.filters(),
       positions: new Map(this.#cursor),
@@ -570,20 +592,9 @@ export class Dispatch implements SubscriberPort<Subscription> {
         if (timeUs <= (positions.get(shard) ?? 0)) this.#recovered?.delete(`${shard}:${timeUs}`);
       }
       for (const report of missed) this.missed(report);
-      if (dropped > 0) this.#lost(dropped);
-      this.pump();
+      if (dropped === 0) return this.pump();
+      this.#lost(dropped);
+      this.#jumped();
     });
   }
-}
-
-function hasAnyExpired(run: TtvRun, clock: Clock): boolean {
-  if (run.expiryUs(0) === 0) return false;
-  const nowUs = clock.wallUs();
-  for (let index = 0; index < run.count; index++) if (run.expiryUs(index) <= nowUs) return true;
-  return false;
-}
-
-/** What brought one message brings the stored ones behind it too, whoever published them. */
-function bringsAll({ qos, noLocal }: Subscription): boolean {
-  return qos > 0 && !noLocal;
 }

@@ -123,7 +123,8 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     this.#outbound = outbound;
     this.#jobs = jobs;
     const from = { positions: stored.cursor, dropped: stored.dropped };
-    this.#dispatch = new Dispatch(context, { host: this, outbound, reservation, jobs }, from);
+    const parts = { host: this, link, outbound, reservation, jobs };
+    this.#dispatch = new Dispatch(context, parts, from);
     this.#subscriptions = new DurableSubscriptions(context, this, jobs, stored.subscriptions);
     this.#restore(stored);
   }
@@ -475,14 +476,6 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     this.#shared?.freed();
   }
 
-  isBackedUp(): boolean {
-    return this.#link.isBackedUp?.() === true;
-  }
-
-  lost(count: number): void {
-    this.#link.lost?.(count);
-  }
-
   // -------------------------------------------------------------- making the parts
 
   #member(): SharedMember {
@@ -584,7 +577,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
       if (ids !== undefined) this.#reservation.committed(ids);
       this.#outbound.committed(changes);
       this.#jobs.committed(jobs);
-      this.#dispatch.pump();
+      this.#dispatch.committed();
       return;
     }
     this.#outbound.table.failed(changes);

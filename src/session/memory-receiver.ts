@@ -22,7 +22,7 @@ import { SharedMember, sharedTopicFilter } from "./groups/member.ts";
 import { Pump } from "./pump.ts";
 import { Resends, type ResendsHost } from "./resends.ts";
 import { type JobHost, RetainedJobs } from "./retained-jobs.ts";
-import { createOutbound, quotaExceeded, type SendingHost } from "./sending.ts";
+import { createOutbound, dropQos0, quotaExceeded, type SendingHost } from "./sending.ts";
 
 /**
  * A message stands for itself where it goes as it came: the collector would have to move two objects
@@ -238,7 +238,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost, Resends
     if (choice === undefined) return;
     if (choice.qos === 0) {
       if (this.#send(message, choice) === "taken") this.#jobs.noteLive(message);
-      else this.#context.counters.qos0Dropped++;
+      else dropQos0(this.#context, this.#link);
       return;
     }
     this.#jobs.noteLive(message);

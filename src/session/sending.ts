@@ -123,11 +123,12 @@ class LinkOutlet implements Outlet {
 
 /** Straight from the publisher: what finds no room is dropped and counted, and the answer is false. */
 export function sendQos0(
-  { counters }: SessionContext,
+  context: SessionContext,
   link: SessionLink,
   message: Ttv,
   choice: Choice,
 ): boolean {
+  const { counters } = context;
   const result = link.publish(message, {
     qos: 0,
     dup: false,
@@ -136,7 +137,12 @@ export function sendQos0(
     subscriptionIds: choice.identifiers,
   });
   if (result === "sent") counters.delivered++;
-  else if (result === "full") counters.qos0Dropped++;
+  else if (result === "full") dropQos0(context, link);
   else counters[eventOfResult[result]]++;
   return result !== "full";
+}
+
+export function dropQos0({ counters }: SessionContext, link: SessionLink): void {
+  counters.qos0Dropped++;
+  link.lost?.(1);
 }

@@ -6,10 +6,11 @@
 
 import { Queue } from "../base/index.ts";
 import type { ShardNumber, Ttv } from "../store/index.ts";
-import type { Subscription } from "./api.ts";
+import type { SessionLink, Subscription } from "./api.ts";
 import type { SessionContext } from "./context.ts";
 import { keepMessage } from "./core/kept-message.ts";
 import { QueueAccount } from "./core/memory-queues.ts";
+import { dropQos0 } from "./sending.ts";
 
 export type Unstored = {
   readonly message: Ttv;
@@ -21,13 +22,15 @@ export type Unstored = {
 
 export class UnstoredLines {
   readonly #context: SessionContext;
+  readonly #link: SessionLink;
   readonly #send: (unstored: Unstored) => void;
   /** None is empty. */
   readonly #lines = new Map<ShardNumber, Queue<Unstored>>();
   readonly #account: QueueAccount;
 
-  constructor(context: SessionContext, send: (unstored: Unstored) => void) {
+  constructor(context: SessionContext, link: SessionLink, send: (unstored: Unstored) => void) {
     this.#context = context;
+    this.#link = link;
     this.#send = send;
     this.#account = new QueueAccount(context.memoryQueues, () => this.#dropOldest());
   }
@@ -82,7 +85,7 @@ export class UnstoredLines {
     const [shard] = this.#lines.keys();
     if (shard === undefined) return;
     this.#shift(shard);
-    this.#context.counters.qos0Dropped++;
+    dropQos0(this.#context, this.#link);
   }
 
   #shift(shard: ShardNumber): void {

@@ -561,7 +561,10 @@ export interface Store {
    * @throws as `checkPositions`.
    */
   subscribe<T>(options: SubscriberOptions<T>): Subscriber<T>;
-  /** TTVs by reference, in order; undefined where the body is gone. Shares turns. @throws STORE_CLOSED. */
+  /**
+   * TTVs by reference, undefined where the body is gone. Order of the input. Shares turns.
+   * @throws STORE_CLOSED.
+   */
   fetch(refs: readonly TtvRef[]): Promise<Array<Ttv | undefined>>;
 
   /** Ends the current generation of every shard of a database (default `messages`). */

@@ -190,6 +190,11 @@ test("bench memory keeps its lines under the name of --save", async () => {
   expect([code, lines.length]).toEqual([0, 4]);
 });
 
+test("bench inside publishes and reads", async () => {
+  const { code, lines } = await saved("inside", ["--count", "500", "--runs", "1"]);
+  expect([code, lines.slice(1)]).toMatchObject([0, Array(4).fill({ cpuUs: expect.any(Number) })]);
+});
+
 test("bench arrivals connects clients beside a load, and ends that", async () => {
   const args = "--brokers flagstone --only pairs --connections 100 --runs 1".split(" ");
   const { code, lines } = await saved("arrivals", args);

@@ -195,3 +195,16 @@ test("on a cluster its messages are stored in the order of its calls", async () 
   expect(reader.payloads("t")).toEqual(payloads);
   expect(String((await clock.complete(inside.retained("t")))?.payload)).toBe("m10");
 });
+
+test("on a cluster the loops of two programs do not take each other over", async () => {
+  const cluster = new MqttCluster("program loops");
+  onTestFinished(() => cluster.end());
+  await cluster.start();
+  const { machines, clock } = cluster;
+  const loops = [];
+  for (const { node } of machines) loops.push(await clock.complete(node!.inside.subscribe("t")));
+  await clock.advance(1000);
+  await clock.complete(machines[0]!.node!.inside.publish("t", "m"));
+  const firsts = await clock.complete(Promise.all(loops.map((loop) => loop.next())));
+  expect(firsts.map(({ value }) => String(value?.payload))).toEqual(["m", "m", "m"]);
+});

@@ -283,6 +283,9 @@ export class TestClient {
   /** Answers every PUBLISH and PUBREL at once. */
   autoAck = false;
   maxBytes = Number.POSITIVE_INFINITY;
+  /** Topics that rules keep from it. */
+  readonly denied = new Set<string>();
+  areRulesStale = false;
   /** The outbound buffer takes this many packets until `drain`. */
   room = Number.POSITIVE_INFINITY;
   /** Called with every PUBLISH before the automatic answer. */
@@ -413,6 +416,7 @@ export class TestClient {
       publish: (message, delivery) => {
         if (!isLive()) return "full";
         if (message.frame.length > this.maxBytes) return "too_large";
+        if (this.denied.has(message.topic)) return "denied";
         if (this.room <= 0) return "full";
         this.room--;
         this.#lines.push(formatPublish(message, delivery));
@@ -420,7 +424,11 @@ export class TestClient {
         if (this.autoAck && delivery.qos > 0) this.#answer(connection, delivery);
         return "sent";
       },
-      unfit: (message) => (message.frame.length > this.maxBytes ? "too_large" : undefined),
+      unfit: ({ topic, frame }) => {
+        if (this.denied.has(topic)) return "denied";
+        return frame.length > this.maxBytes ? "too_large" : undefined;
+      },
+      awaitsRules: () => this.areRulesStale,
       pubrel: (packetId, reasonCode) => {
         if (!isLive()) return;
         this.#lines.push(

@@ -8,7 +8,7 @@ import { type Clock, Queue } from "../../base/index.ts";
 import type { DeliverableTtv, ShardNumber, Store, Subscriber } from "../../store/index.ts";
 import { amountRule, type Rules } from "./arguments.ts";
 import type { Calls } from "./calls.ts";
-import { type InsideMessage, messageOf } from "./message.ts";
+import { type InsideMessage, messageBytesOf, messageOf } from "./message.ts";
 
 export type HistoryOptions = {
   /** Wall clock in microseconds, inclusive; default: the beginning. */
@@ -42,8 +42,6 @@ export type HistoryParts = {
 
 /** To read on takes a turn of the event loop, which beside a load is milliseconds. */
 const aheadBytesMax = 64 * 1024;
-/** What a message holds beside its frame. */
-const messageBytes = 256;
 
 export async function* readHistory(
   { store, clock, calls, lost }: HistoryParts,
@@ -162,7 +160,7 @@ class ShardReader {
     const { size } = this.#ahead;
     if (size === 0) this.#readBytes = 0;
     if (this.#readBytes >= aheadBytesMax || size >= this.#range.countMax) return false;
-    this.#readBytes += messageBytes + ttv.frame.length;
+    this.#readBytes += messageBytesOf(ttv);
     this.#ahead.push(messageOf(ttv));
     this.#tell();
     return true;

@@ -64,6 +64,8 @@ export type InsideParts = {
   readonly store: Store;
   readonly clock: Clock;
   readonly broker: Pick<Broker, "sessions" | "createPublisher">;
+  /** Of a member of a cluster, where a client id is one at all nodes. */
+  readonly node?: number | undefined;
 };
 
 export class InsideFace implements Inside {
@@ -103,8 +105,9 @@ export class InsideFace implements Inside {
     checkOptions<SubscribeOptions>("subscribe", options, subscribeRules);
     for (const filter of wanted) parseTopicFilter(filter);
     const { name } = options;
-    const id = name === undefined ? `${++this.#subscriptionCount}` : `by name/${name}`;
-    const { broker, clock } = this.#parts;
+    const { broker, clock, node } = this.#parts;
+    const place = node === undefined ? "" : `at ${node}/`;
+    const id = name === undefined ? `${place}${++this.#subscriptionCount}` : `by name/${name}`;
     const onClose = (closed: InsideSubscription): boolean => this.#subscriptions.delete(closed);
     // A copy: it is read when the session is there, and the caller has gone on.
     const request = {

@@ -61,6 +61,13 @@ export function messageOf(ttv: Ttv, sent: Pick<Ttv, "qos" | "retain"> = ttv): In
   return { payload, properties, topic, qos: sent.qos, retain: sent.retain, publisher, timeUs };
 }
 
+/** What `messageOf` of it holds, about. */
+export function messageBytesOf({ frame }: Ttv): number {
+  return objectsBytes + frame.length;
+}
+
+const objectsBytes = 256;
+
 /** In the form in which the broker publishes by itself. */
 export function frameOf(
   topic: string,

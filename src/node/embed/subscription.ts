@@ -6,14 +6,16 @@
 // Back-pressure: no more than a window of messages is on its way to the loop. With a name the rest
 // waits in the store, for as long as it must and while the program is away; without one it waits in
 // memory, and at the brim of that queue the subscription ends with NODE_SUBSCRIPTION_OVERRUN.
+// QoS 0 has a buffer, as in a connection: what finds it full is dropped, and counted.
 
-import { type Clock, toError } from "../../base/index.ts";
+import { type Clock, Queue, toError } from "../../base/index.ts";
 import { remainingExpiryS } from "../../mqtt/index.ts";
 import type { Delivery, Qos, Session, SessionLink, Sessions } from "../../session/index.ts";
 import type { Ttv } from "../../store/index.ts";
+import { filterTextMatches, splitTopic } from "../../topic/index.ts";
 import { nodeErrors } from "../errors.ts";
 import { countRule, type Rules, rules } from "./arguments.ts";
-import { type InsideMessage, messageOf } from "./message.ts";
+import { type InsideMessage, messageBytesOf, messageOf } from "./message.ts";
 
 export type SubscribeOptions = {
   /** Keeps the place while nobody loops: a durable session under this name. */
@@ -24,7 +26,7 @@ export type SubscribeOptions = {
   readonly qos?: Qos;
   /** How long the place is kept after the loop ended; default 7 days. Only with a name. */
   readonly expiryS?: number;
-  /** Messages on their way to the loop. Default 100. */
+  /** Messages at QoS 1 and 2 on their way to the loop. Default 100. */
   readonly windowMax?: number;
   /** False: no retained messages at the start. Default true. */
   readonly retained?: boolean;
@@ -56,7 +58,8 @@ export type InsideSubscription = AsyncIterableIterator<InsideMessage> & {
   acknowledge(): void;
   /**
    * Messages that were gone before the loop got to them, by retention, a quota, an operator or
-   * damage: an upper bound, since the loop began. 0 without a name, which has no store behind it.
+   * damage, or that found no room at QoS 0: an upper bound, since the loop began. What a shared
+   * group loses is not among them.
    */
   readonly lostCount: number;
   /** Ends the loop. With a name the place is kept, without one all is forgotten. Once. */
@@ -77,6 +80,8 @@ type Arrived = {
   readonly message: InsideMessage;
   readonly expiryUs: number;
   readonly packetId: number;
+  /** Of the buffer for QoS 0. */
+  readonly heldBytes: number;
 };
 
 type Waiting = {
@@ -86,10 +91,12 @@ type Waiting = {
 
 /** User of sessions that the program has: nobody else can take them over. */
 export const insideUser = "$inside";
-export const insidePrefix = "$inside/";
+export const insidePrefix = `${insideUser}/`;
 
 const week = 7 * 24 * 3600;
 const windowMaxDefault = 100;
+/** As the outbound buffer of a connection: some ten thousand small messages. */
+const qos0BytesMax = 4 * 1024 * 1024;
 const failureMin = 0x80;
 
 /** @throws what the session room refuses with; NODE_SUBSCRIBE_REFUSED; the reason of `signal`. */
@@ -132,6 +139,7 @@ export async function openSubscription(
     if (options.dropOtherFilters === true) {
       const had = [...session.subscriptions()].map(({ filter }) => filter);
       await session.unsubscribe(had.filter((filter) => !filters.includes(filter)));
+      link.resendOnly(filters);
     }
     options.signal?.throwIfAborted();
     session.open();
@@ -150,8 +158,11 @@ class LoopLink implements SessionLink, InsideSubscription {
   lostCount = 0;
   readonly #clock: Clock;
   readonly #onClose: (closed: InsideSubscription) => void;
-  readonly #arrived: Arrived[] = [];
   readonly #released = new Set<number>();
+  #arrived = new Queue<Arrived>();
+  #qos0Bytes = 0;
+  /** What was in flight under other filters is not wanted any more. */
+  #resentFilters: readonly string[] | undefined;
   #session: Session | undefined;
   /** Given to the loop and not acknowledged yet. */
   #current: Pick<Delivery, "packetId" | "qos"> | undefined;
@@ -174,6 +185,10 @@ class LoopLink implements SessionLink, InsideSubscription {
     this.#session = session;
   }
 
+  resendOnly(filters: readonly string[]): void {
+    this.#resentFilters = filters;
+  }
+
   endAt(signal: AbortSignal | undefined): void {
     if (signal === undefined) return;
     const end = (): void => queueMicrotask(() => this.#finish(toError(signal.reason)));
@@ -187,16 +202,32 @@ class LoopLink implements SessionLink, InsideSubscription {
     return undefined;
   }
 
-  publish(ttv: Ttv, delivery: Delivery): "sent" | "full" {
-    if (this.#end !== undefined || this.#arrived.length >= this.receiveMaximum) {
+  isBackedUp(): boolean {
+    const isBackedUp = this.#arrived.size >= this.receiveMaximum;
+    this.#isFull ||= isBackedUp;
+    return isBackedUp;
+  }
+
+  /** Above QoS 0 the session's window bounds what comes. */
+  publish(ttv: Ttv, delivery: Delivery): "sent" | "full" | "denied" {
+    const { qos, dup, packetId } = delivery;
+    if (this.#end !== undefined || (qos === 0 && this.#qos0Bytes >= qos0BytesMax)) {
       this.#isFull = true;
       return "full";
     }
-    const { packetId } = delivery;
-    this.#arrived.push({ message: messageOf(ttv, delivery), expiryUs: ttv.expiryUs, packetId });
+    if (dup && !this.#isStillWanted(ttv)) return "denied";
+    const heldBytes = qos === 0 ? messageBytesOf(ttv) : 0;
+    this.#qos0Bytes += heldBytes;
+    const message = messageOf(ttv, delivery);
+    this.#arrived.push({ message, expiryUs: ttv.expiryUs, packetId, heldBytes });
     // Not at once: a session must not be called back from within.
     if (this.#waiting.length > 0) queueMicrotask(() => this.#give());
     return "sent";
+  }
+
+  #isStillWanted({ topic }: Ttv): boolean {
+    const words = splitTopic(topic);
+    return this.#resentFilters?.some((filter) => filterTextMatches(filter, words)) ?? true;
   }
 
   pubrel(packetId: number): void {
@@ -205,7 +236,7 @@ class LoopLink implements SessionLink, InsideSubscription {
   }
 
   lost(count: number): void {
-    this.lostCount += count;
+    if (this.#end === undefined) this.lostCount += count;
   }
 
   end(reasonCode: number): void {
@@ -271,6 +302,7 @@ class LoopLink implements SessionLink, InsideSubscription {
       if (arrived === undefined && this.#end === undefined) return;
       const waiting = this.#waiting.shift() as Waiting;
       if (arrived !== undefined) {
+        this.#qos0Bytes -= arrived.heldBytes;
         // Asked for before the one in front of it was given.
         this.acknowledge();
         this.#current = { packetId: arrived.packetId, qos: arrived.message.qos };
@@ -292,7 +324,7 @@ class LoopLink implements SessionLink, InsideSubscription {
   }
 
   #makeRoom(): void {
-    if (!this.#isFull || this.#arrived.length > this.receiveMaximum / 2) return;
+    if (!this.#isFull || this.#arrived.size > this.receiveMaximum / 2) return;
     this.#isFull = false;
     this.#session?.drained();
   }
@@ -305,7 +337,7 @@ class LoopLink implements SessionLink, InsideSubscription {
     if (this.#end !== undefined) return;
     this.#end = { error };
     this.#forgetSignal();
-    this.#arrived.length = 0;
+    this.#arrived = new Queue();
     this.#give();
     // A session that was ended from its side is let go of as well.
     if (error !== undefined) this.close().catch(() => undefined); // told by the loop already

@@ -1,7 +1,8 @@
 // How one message goes to one session: a single copy over all its subscriptions that match, at the
 // highest QoS, with the identifier of each, equal ones too (MQTT 5: 3.3.4-2 to 3.3.4-5). Pure.
 
-import type { Ttv } from "../../store/index.ts";
+import type { Clock } from "../../base/index.ts";
+import type { Ttv, TtvRun } from "../../store/index.ts";
 import type { Qos, Subscription } from "../api.ts";
 
 export type Choice = {
@@ -47,4 +48,16 @@ export function chooseRetained(message: Ttv, subscription: Subscription): Choice
 
 export function isExpired(message: Pick<Ttv, "expiryUs">, nowUs: number): boolean {
   return message.expiryUs !== 0 && message.expiryUs <= nowUs;
+}
+
+export function hasAnyExpired(run: TtvRun, clock: Pick<Clock, "wallUs">): boolean {
+  if (run.expiryUs(0) === 0) return false;
+  const nowUs = clock.wallUs();
+  for (let index = 0; index < run.count; index++) if (run.expiryUs(index) <= nowUs) return true;
+  return false;
+}
+
+/** What brought one message brings the stored ones behind it too, whoever published them. */
+export function bringsAll({ qos, noLocal }: Subscription): boolean {
+  return qos > 0 && !noLocal;
 }

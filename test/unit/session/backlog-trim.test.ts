@@ -10,6 +10,7 @@ import { sessionKeys } from "../../../src/session/keys.ts";
 import { Databases } from "../../../src/store/databases.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
 import { LogShard } from "../../../src/store/log-shard.ts";
+import { storeError } from "../../support/fake-store.ts";
 import { World } from "../../support/session-world.ts";
 
 async function away(backlogMax: number, wake: "now" | "soon" = "now"): Promise<World> {
@@ -74,6 +75,59 @@ test("what is expired and what No Local keeps back takes no place among the newe
   await world.advance(50);
   expect(s.take()).toEqual(["publish 1 q1 t one", "publish 2 q1 t two"]);
 });
+
+test.each([
+  [false, ["mine"], 0],
+  [true, [], 1],
+])(
+  "what rules deny takes no place, unless they may be stale: %s",
+  async (isStale, got, dropped) => {
+    const world = await away(2);
+    const s = await world.client("s").connect();
+    await s.subscribe("t/#");
+    await s.disconnect();
+    for (const word of ["mine", "secret", "secret"]) await world.publish("p", `t/${word}`, word);
+    s.take();
+    s.denied.add("t/secret");
+    s.areRulesStale = isStale;
+    await s.connect();
+    await world.advance(50);
+    expect(s.take().map((line) => line.split(" ").at(-1))).toEqual(got);
+    expect(world.sessions.counters.backlogDropped).toBe(dropped);
+  },
+);
+
+test.each(["a trim", "a purge"])(
+  "what %s has passed never comes behind later ones",
+  async (how) => {
+    const world = await away(how === "a trim" ? 2 : Number.POSITIVE_INFINITY);
+    const s = await world.client("s").connect();
+    await s.subscribe("t");
+    await s.disconnect();
+    await world.publish("p", "t", "old");
+    const later = async (): Promise<void> => {
+      await world.publish("p", "t", "brief", { expiryS: 20 });
+      await world.publish("p", "t", "new");
+    };
+    if (how === "a trim") await later();
+    await s.connect({ hold: true });
+    s.take();
+    world.store.failWrites = storeError("STORE_DISK_FULL", "limit");
+    if (how === "a purge") (s.session as DurableSession).skipBacklog().catch(() => undefined);
+    s.session!.open();
+    if (how === "a purge") await later();
+    await world.advance(1000);
+    const got = () => s.take().map((line) => line.split(" ").at(-1));
+    expect(got()).toEqual([]);
+    world.store.failWrites = undefined;
+    await world.clock.runUntil(() => got().includes("new"));
+    await world.crash();
+    await world.advance(30_000);
+    await s.connect();
+    await world.advance(50);
+    expect(got()).toEqual(["new"]);
+  },
+);
 
 test("a connection that ends during the pass drops nothing; the next one does", async () => {
   const world = await away(1, "soon");

@@ -225,6 +225,11 @@ test("nobody becomes the program itself, not even by a hook", async () => {
   expect(await connackOf(client)).not.toBe(0);
 });
 
+test.each(["$inside/1", "$inside/by name/rules"])("no client has the id %s", async (clientId) => {
+  const client = beginConnect(await openBroker(), { clientId, clean: false });
+  expect(await connackOf(client)).toBe(0x85);
+});
+
 test("authorizeSubscribe refuses one filter and lowers another", async () => {
   const told: unknown[] = [];
   const broker = await openBroker({
