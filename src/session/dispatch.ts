@@ -142,7 +142,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   /** Since `collected` it has passed what must not be met again: lost, purged, recorded. */
   get hasPassedForGood(): boolean {
-    return this.#passedForGood || this.#jump === "unwritten";
+    return this.#passedForGood;
   }
 
   /** The cursor is being written as it stands. Before the records are collected. */
@@ -170,11 +170,11 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   wantCursorWritten(): void {
     this.#cursorChanged = true;
-    if (this.#jump === "writing") this.#jump = "unwritten";
   }
 
   #jumped(): void {
     this.#jump = "unwritten";
+    this.#passedForGood = true;
     this.#moved(true);
   }
 

@@ -129,6 +129,22 @@ test.each(["a trim", "a purge"])(
   },
 );
 
+test("a busy reader goes on right behind its purge", async () => {
+  const world = await away(Number.POSITIVE_INFINITY);
+  const s = await world.client("s").connect();
+  await s.subscribe("t");
+  await world.advance(2000);
+  await world.clock.complete(
+    Promise.all(Array.from({ length: 40 }, () => world.publishLater("p", "t", "m"))),
+  );
+  for (let packetId = 1; packetId < 40; packetId++) s.puback(packetId);
+  s.take();
+  await world.clock.complete((s.session as DurableSession).skipBacklog());
+  await world.publish("p", "t", "next");
+  await world.advance(10);
+  expect(s.take()).toEqual(["publish 41 q1 t next"]);
+});
+
 test("a connection that ends during the pass drops nothing; the next one does", async () => {
   const world = await away(1, "soon");
   const s = await world.client("s").connect();

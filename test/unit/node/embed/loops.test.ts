@@ -81,11 +81,11 @@ test("stored QoS 0 leaves the store a window at a time: a loop that ends loses n
   });
   const options = { name: "n", windowMax: 10 };
   await world.clock.complete((await subscribe("a", options)).close());
-  await publish("a", numbers(50), { qos: 0 });
+  await publish("a", numbers(500), { qos: 0 });
   const unread = await subscribe("a", options);
   await world.advance(1000);
   await world.clock.complete(unread.close());
-  expect(await loop(await subscribe("a", options))).toEqual(numbers(50).slice(10));
+  expect(await loop(await subscribe("a", options))).toEqual(numbers(500).slice(10));
 });
 
 test.each([1, 2] as const)("dropOtherFilters drops what was on its way at QoS %i", async (qos) => {
