@@ -21,7 +21,7 @@ export const portionBytesMin = 4 * 1024;
 const sharedBytes = 32 * 1024;
 /** A quarter of a reader's window, in messages and bytes. */
 export const turnMessagesMax = 256;
-const turnBytesMax = 256 * 1024;
+export const turnBytesMax = 256 * 1024;
 /** Some tenths of a second where each message goes by itself; peers give up after 2 s of silence. */
 export const clusterTurnMessagesMax = 4096;
 /** Turns without its progress behind which a reader is slow by itself, or has caught up. */

@@ -10,7 +10,7 @@ import type { AckToken } from "../mqtt/index.ts";
 import type { Will } from "../session/index.ts";
 import type { Client } from "./access.ts";
 import { brokerErrors } from "./errors.ts";
-import { turnMessagesMax } from "./portions.ts";
+import { turnBytesMax, turnMessagesMax } from "./portions.ts";
 import type { PublishOwner, PublishQueueParts } from "./publish-parts.ts";
 import type { WholeMessage } from "./publish-path.ts";
 import { undecided } from "./publish-plan.ts";
@@ -52,7 +52,7 @@ export class ProgramPublisher implements PublishOwner {
   #heldBytes = 0;
   /** One for all: its stack would cost more than a publish. */
   #tooMany: CodedError | undefined;
-  /** Calls that this turn may still give to the queue: like a read, a portion goes in whole. */
+  /** Small calls that this turn may still give to the queue: like a read, a portion goes in whole. */
   #portion = turnMessagesMax;
   #isTurnPlanned = false;
   /** Of a call that has waited in vain: while it would still be refused, no other waits. */
@@ -135,7 +135,7 @@ export class ProgramPublisher implements PublishOwner {
       const { message, isEmpty } = call.whole;
       const token = ++this.#lastToken;
       this.#taken.set(token, call);
-      this.#portion--;
+      this.#portion -= Math.ceil((message.frame.length * turnMessagesMax) / turnBytesMax);
       this.#planTurn();
       const plan = path.planOf(message, isEmpty, undefined);
       const writes = plan !== undefined && plan !== undecided;

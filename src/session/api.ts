@@ -84,6 +84,11 @@ export interface SessionLink {
   awaitsRules?(): boolean;
   /** What `publish` would say, if it is one of these. Shared groups then ask another member. */
   unfit(message: Ttv, delivery: Delivery): Unfit | undefined;
+  /**
+   * Asked of what has waited in the window, unless a shared group has dealt it. False gives it up.
+   * MQTT has no such choice: a client gets what was under way also behind its UNSUBSCRIBE.
+   */
+  stillWants?(message: Ttv): boolean;
   pubrel(packetId: number, reasonCode: number): void;
   /**
    * So many messages, at most, were gone before the session got to them: retention, a quota, an

@@ -175,7 +175,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
   #jumped(): void {
     this.#jump = "unwritten";
     this.#passedForGood = true;
-    this.#moved(true);
+    this.#cursorChanged = true;
+    this.#parts.host.changed(true);
   }
 
   /** In flight, from a record: what lies above the cursor was dispatched before an unclean end. */
@@ -408,9 +409,9 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#moved();
   }
 
-  #moved(urgent = false): void {
+  #moved(): void {
     this.#cursorChanged = true;
-    this.#parts.host.changed(urgent);
+    this.#parts.host.changed(false);
   }
 
   renewIfWanted(): void {
@@ -518,10 +519,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#parts.host.beginTurn();
     if (this.#trim !== undefined || this.#jump !== undefined) return;
     if (this.#subscriber === undefined) {
-      if (this.#trimUntil !== undefined) {
-        this.#startTrim(this.#trimUntil);
-        return;
-      }
+      if (this.#trimUntil !== undefined) return this.#startTrim(this.#trimUntil);
       this.#subscriber = this.#startLive();
       this.#liveWaits = true;
     }

@@ -98,6 +98,10 @@ class LinkOutlet implements Outlet {
     return this.#link.askRoom?.(sizeBytes) !== false;
   }
 
+  stillWants(message: Ttv): boolean {
+    return this.#link.stillWants?.(message) !== false;
+  }
+
   pubrel(packetId: number, reasonCode: number): void {
     if (!this.#host.isStopped) this.#link.pubrel(packetId, reasonCode);
   }

@@ -2,6 +2,8 @@
 // a loop over messages. A message is acknowledged when the loop asks for the next one, or by
 // `acknowledge`. A loop that is left has not finished its last message: whether by `break` or by an
 // error in its body cannot be told apart, and what an error or a crash interrupts must come again.
+// Behind one at QoS 2 the next waits until the acknowledgement is durable: a loop has no packet ids to
+// know a repeat by.
 //
 // Back-pressure: no more than a window of messages is on its way to the loop. With a name the rest
 // waits in the store, for as long as it must and while the program is away; without one it waits in
@@ -57,9 +59,9 @@ export type InsideSubscription = AsyncIterableIterator<InsideMessage> & {
    */
   acknowledge(): void;
   /**
-   * Messages that were gone before the loop got to them, by retention, a quota, an operator or
+   * Messages that were gone before the loop got to them, by retention, a quota, a forced drop or
    * damage, or that found no room at QoS 0: an upper bound, since the loop began. What a shared
-   * group loses is not among them.
+   * group loses, or an operator purges, is not among them.
    */
   readonly lostCount: number;
   /** Ends the loop. With a name the place is kept, without one all is forgotten. Once. */
@@ -95,7 +97,7 @@ export const insidePrefix = `${insideUser}/`;
 
 const week = 7 * 24 * 3600;
 const windowMaxDefault = 100;
-/** As the outbound buffer of a connection: some ten thousand small messages. */
+/** As the outbound buffer of a connection: some ten thousand small messages. A window always fits. */
 const qos0BytesMax = 4 * 1024 * 1024;
 const failureMin = 0x80;
 
@@ -139,7 +141,6 @@ export async function openSubscription(
     if (options.dropOtherFilters === true) {
       const had = [...session.subscriptions()].map(({ filter }) => filter);
       await session.unsubscribe(had.filter((filter) => !filters.includes(filter)));
-      link.resendOnly(filters);
     }
     options.signal?.throwIfAborted();
     session.open();
@@ -161,8 +162,8 @@ class LoopLink implements SessionLink, InsideSubscription {
   readonly #released = new Set<number>();
   #arrived = new Queue<Arrived>();
   #qos0Bytes = 0;
-  /** What was in flight under other filters is not wanted any more. */
-  #resentFilters: readonly string[] | undefined;
+  /** Packet id of an acknowledged message at QoS 2 that a crash would still bring again; else 0. */
+  #unreleased = 0;
   #session: Session | undefined;
   /** Given to the loop and not acknowledged yet. */
   #current: Pick<Delivery, "packetId" | "qos"> | undefined;
@@ -185,10 +186,6 @@ class LoopLink implements SessionLink, InsideSubscription {
     this.#session = session;
   }
 
-  resendOnly(filters: readonly string[]): void {
-    this.#resentFilters = filters;
-  }
-
   endAt(signal: AbortSignal | undefined): void {
     if (signal === undefined) return;
     const end = (): void => queueMicrotask(() => this.#finish(toError(signal.reason)));
@@ -209,13 +206,10 @@ class LoopLink implements SessionLink, InsideSubscription {
   }
 
   /** Above QoS 0 the session's window bounds what comes. */
-  publish(ttv: Ttv, delivery: Delivery): "sent" | "full" | "denied" {
-    const { qos, dup, packetId } = delivery;
-    if (this.#end !== undefined || (qos === 0 && this.#qos0Bytes >= qos0BytesMax)) {
-      this.#isFull = true;
-      return "full";
-    }
-    if (dup && !this.#isStillWanted(ttv)) return "denied";
+  publish(ttv: Ttv, delivery: Delivery): "sent" | "full" {
+    const { qos, packetId } = delivery;
+    if (this.#end !== undefined) return "full";
+    if (qos === 0 && this.#qos0Bytes >= qos0BytesMax && this.isBackedUp()) return "full";
     const heldBytes = qos === 0 ? messageBytesOf(ttv) : 0;
     this.#qos0Bytes += heldBytes;
     const message = messageOf(ttv, delivery);
@@ -225,9 +219,13 @@ class LoopLink implements SessionLink, InsideSubscription {
     return "sent";
   }
 
-  #isStillWanted({ topic }: Ttv): boolean {
+  /** Not what was on its way under a filter that is dropped. */
+  stillWants({ topic }: Ttv): boolean {
     const words = splitTopic(topic);
-    return this.#resentFilters?.some((filter) => filterTextMatches(filter, words)) ?? true;
+    for (const { filter } of this.#session?.subscriptions() ?? []) {
+      if (filterTextMatches(filter, words)) return true;
+    }
+    return false;
   }
 
   pubrel(packetId: number): void {
@@ -263,8 +261,9 @@ class LoopLink implements SessionLink, InsideSubscription {
     this.#current = undefined;
     if (delivery === undefined || delivery.qos === 0 || this.#end !== undefined) return;
     const { packetId, qos } = delivery;
-    if (qos === 1) this.#session?.puback(packetId, 0);
-    else this.#session?.pubrec(packetId, 0);
+    if (qos === 1) return void this.#session?.puback(packetId, 0);
+    this.#unreleased = packetId;
+    this.#session?.pubrec(packetId, 0);
   }
 
   async return(): Promise<IteratorResult<InsideMessage>> {
@@ -298,13 +297,11 @@ class LoopLink implements SessionLink, InsideSubscription {
 
   #give(): void {
     while (this.#waiting.length > 0) {
-      const arrived = this.#end === undefined ? this.#arrived.shift() : undefined;
-      if (arrived === undefined && this.#end === undefined) return;
+      if (this.#end === undefined && !this.#mayGive()) return;
+      const arrived = this.#arrived.shift();
       const waiting = this.#waiting.shift() as Waiting;
       if (arrived !== undefined) {
         this.#qos0Bytes -= arrived.heldBytes;
-        // Asked for before the one in front of it was given.
-        this.acknowledge();
         this.#current = { packetId: arrived.packetId, qos: arrived.message.qos };
         waiting.resolve({ done: false, value: this.#asOfNow(arrived) });
         this.#makeRoom();
@@ -314,6 +311,13 @@ class LoopLink implements SessionLink, InsideSubscription {
       if (error === undefined) waiting.resolve({ done: true, value: undefined });
       else waiting.reject(error);
     }
+  }
+
+  #mayGive(): boolean {
+    if (this.#arrived.size === 0) return false;
+    // The next one may have been asked for before the last was given.
+    this.acknowledge();
+    return this.#unreleased === 0;
   }
 
   /** With what is left of its Message Expiry Interval, as any receiver is told (MQTT-3.3.2-6). */
@@ -331,6 +335,9 @@ class LoopLink implements SessionLink, InsideSubscription {
 
   #complete(packetId: number): void {
     if (this.#released.delete(packetId)) this.#session?.pubcomp(packetId, 0);
+    if (packetId !== this.#unreleased) return;
+    this.#unreleased = 0;
+    this.#give();
   }
 
   #finish(error: Error | undefined): void {

@@ -503,6 +503,11 @@ export class Outbound {
       return true;
     }
     if (item.message === undefined) return false;
+    const isOfGroup = item.source.kind === "log" && item.source.group !== undefined;
+    if (!isOfGroup && this.#outlet.stillWants?.(item.message) === false) {
+      this.#finish(item);
+      return true;
+    }
     this.#enterWindow(item);
     return this.#send(item, item.message) !== "full";
   }

@@ -35,6 +35,8 @@ export interface Outlet extends ShareOwner {
   dropRun(run: MessageRun): boolean;
   /** See `SessionLink.askRoom`. */
   askRoom(sizeBytes: number): boolean;
+  /** See `SessionLink.stillWants`. */
+  stillWants?(message: Ttv): boolean;
   pubrel(packetId: number, reasonCode: number): void;
   /** Records have changed. `urgent`: something waits to be sent until they are durable. */
   changed(urgent: boolean): void;

@@ -26,7 +26,7 @@ async function start(options: Parameters<typeof BrokerWorld.start>[0] = {}) {
   };
   const publish = (topic: string, texts: string[], options = {}) =>
     clock.complete(Promise.all(texts.map((text) => inside.publish(topic, text, options))));
-  return { world, store, subscribe, loop, publish };
+  return { world, store, inside, subscribe, loop, publish };
 }
 
 const numbers = (count: number): string[] => Array.from({ length: count }, (_, at) => `${at}`);
@@ -44,7 +44,7 @@ describe.each([{}, { name: "n" }])("QoS 0 for a loop with %o", (options) => {
 
   test("what finds the buffer full is counted, and QoS 1 still comes", async () => {
     const { subscribe, loop, publish } = await start();
-    const messages = await subscribe("a", options);
+    const messages = await subscribe("a", { ...options, windowMax: 10 });
     const large = numbers(60).map((text) => text.padEnd(100_000));
     await publish("a", large, { qos: 0 });
     await publish("a", ["acked"]);
@@ -54,12 +54,31 @@ describe.each([{}, { name: "n" }])("QoS 0 for a loop with %o", (options) => {
 
   test("the buffer has room again for what was read", async () => {
     const { subscribe, loop, publish } = await start();
-    const messages = await subscribe("a", options);
-    for (const text of numbers(10)) {
-      await publish("a", [text.padEnd(1_000_000)], { qos: 0 });
-      await messages.next();
+    const messages = await subscribe("a", { ...options, windowMax: 1 });
+    for (const text of numbers(5)) {
+      await publish("a", Array(2).fill(text.padEnd(1_000_000)), { qos: 0 });
+      expect(messages.lostCount).toBe(0);
+      await Promise.all([messages.next(), messages.next()]);
     }
-    expect([await loop(messages), messages.lostCount]).toEqual([[], 0]);
+    expect(await loop(messages)).toEqual([]);
+  });
+
+  test("a window of large ones fits", async () => {
+    const { subscribe, loop, publish } = await start();
+    const messages = await subscribe("a", options);
+    await publish(
+      "a",
+      numbers(10).map((text) => text.padEnd(1_000_000)),
+      { qos: 0 },
+    );
+    expect(await loop(messages)).toEqual(numbers(10));
+  });
+
+  test("one that keeps up gets all of the program's burst of large ones", async () => {
+    const { subscribe, loop, inside } = await start();
+    const messages = await subscribe("a", { ...options, windowMax: 1 });
+    for (const text of numbers(20)) void inside.publish("a", text.padEnd(500_000), { qos: 0 });
+    expect(await loop(messages)).toEqual(numbers(20));
   });
 
   test("retained messages beyond the buffer wait, and are not lost", async () => {
@@ -67,7 +86,7 @@ describe.each([{}, { name: "n" }])("QoS 0 for a loop with %o", (options) => {
     for (const text of numbers(60)) {
       await publish(`r/${text}`, [text.padEnd(100_000)], { qos: 0, retain: true });
     }
-    const messages = await subscribe("r/#", options);
+    const messages = await subscribe("r/#", { ...options, windowMax: 10 });
     await publish("other", ["time passes"]);
     expect((await loop(messages)).toSorted()).toEqual(numbers(60).toSorted());
     expect(messages.lostCount).toBe(0);
@@ -88,20 +107,47 @@ test("stored QoS 0 leaves the store a window at a time: a loop that ends loses n
   expect(await loop(await subscribe("a", options))).toEqual(numbers(500).slice(10));
 });
 
-test.each([1, 2] as const)("dropOtherFilters drops what was on its way at QoS %i", async (qos) => {
-  const { world, subscribe, loop, publish } = await start();
-  const unread = await subscribe(["old/#", "kept/#"], { name: "n", qos });
-  await publish("kept/a", ["kept"], { qos });
-  await publish("old/a", numbers(150), { qos });
-  await world.advance(1000);
-  await world.clock.complete(unread.close());
-  const messages = await subscribe(["kept/#", "new"], { name: "n", qos, dropOtherFilters: true });
-  await publish("new", ["new"], { qos });
-  expect(await loop(messages)).toEqual(["kept", "new"]);
-  expect(await loop(await subscribe("new", { name: "n", qos }))).toEqual([]);
+describe.each([1, 2] as const)("dropOtherFilters at QoS %i", (qos) => {
+  test.each([0, 1000])("drops for good what had been on its way for %i ms", async (waitMs) => {
+    const { world, subscribe, loop, publish } = await start();
+    const { clock } = world;
+    const unread = await subscribe(["old/#", "kept/#"], { name: "n", qos });
+    await publish("old/retained", ["retained"], { qos, retain: true });
+    await publish("kept/a", ["kept"], { qos });
+    await publish("old/a", numbers(waitMs === 0 ? 20 : 150), { qos });
+    if (waitMs > 0) await world.advance(waitMs);
+    await clock.complete(unread.close());
+    const dropping = subscribe(["kept/#", "new"], { name: "n", qos, dropOtherFilters: true });
+    await clock.complete((await dropping).close());
+    await publish("new", ["new"], { qos });
+    expect(await loop(await subscribe("new", { name: "n", qos }))).toEqual(["kept", "new"]);
+    expect(await loop(await subscribe("new", { name: "n", qos }))).toEqual([]);
+  });
+
+  test("takes nothing from a shared group", async () => {
+    const { world, subscribe, loop, publish } = await start();
+    await loop(await subscribe("$share/g/a", { name: "peer", qos }));
+    const unread = await subscribe("$share/g/a", { name: "n", qos });
+    await publish("a", numbers(5), { qos });
+    await world.advance(1000);
+    await world.clock.complete(unread.close());
+    const own = await loop(await subscribe("b", { name: "n", qos, dropOtherFilters: true }));
+    const peers = await loop(await subscribe("$share/g/a", { name: "peer", qos }));
+    expect([...own, ...peers].toSorted()).toEqual(numbers(5));
+  });
 });
 
-test("a loop hears once what a database took that was dropped while nobody looped", async () => {
+test.each([{}, { name: "n" }])("a loop at QoS 2 with %o gets all, also ahead", async (options) => {
+  const { world, subscribe, loop, publish } = await start();
+  const messages = await subscribe(["a", "$share/g/b"], { ...options, qos: 2 });
+  await publish("a", numbers(10), { qos: 2 });
+  const firsts = await world.clock.complete(Promise.all(numbers(3).map(() => messages.next())));
+  expect(firsts.map(({ value }) => String(value?.payload))).toEqual(numbers(3));
+  await publish("b", ["shared", "too"], { qos: 2 });
+  expect(await loop(messages)).toEqual([...numbers(10).slice(3), "shared", "too"]);
+});
+
+test("a loop hears what a database took that was dropped while nobody looped", async () => {
   const { world, store, subscribe, loop, publish } = await start();
   const { clock } = world;
   const { inspector } = world.broker.sessions;

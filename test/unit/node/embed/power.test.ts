@@ -4,7 +4,13 @@
 import { expect, test } from "vitest";
 import { SeededRandom } from "../../../../src/base/index.ts";
 import type { EmbeddedBroker } from "../../../../src/node/index.ts";
-import { beginConnect, codeOf, connectTo, openBroker } from "../../../support/embedded.ts";
+import {
+  beginConnect,
+  codeOf,
+  connectTo,
+  openBroker,
+  takeTexts,
+} from "../../../support/embedded.ts";
 
 const count = 60;
 const rounds = 12;
@@ -253,4 +259,15 @@ test("publishes end with a crash, also those that had not had their turn", async
   const calls = Array.from({ length: 600 }, () => codeOf(broker.publish("t", "v")));
   await broker.crash();
   expect(new Set(await Promise.all(calls))).toEqual(new Set(["NODE_CRASHED"]));
+});
+
+test("at QoS 2 a crash brings back only the message that it has interrupted", async () => {
+  const broker = await openBroker();
+  const options = { name: "n", qos: 2 } as const;
+  await (await broker.subscribe("t", options)).close();
+  for (let at = 0; at < 30; at++) await broker.publish("t", `${at}`, { qos: 2 });
+  const messages = await broker.subscribe("t", options);
+  for (let at = 0; at <= 27; at++) await messages.next();
+  await broker.crash();
+  expect(await takeTexts(await broker.subscribe("t", options), 3)).toEqual(["27", "28", "29"]);
 });
