@@ -6,7 +6,7 @@
 
 import type { Clock, Logger, Random } from "../base/index.ts";
 import type { TapEvent } from "../broker/index.ts";
-import { matches, parseTopicFilter, splitTopic } from "../topic/index.ts";
+import { matches, parseTopicFilter, splitTopic, topicLimitsHighest } from "../topic/index.ts";
 import type { Trace, TraceLine } from "./contract.ts";
 import { adminErrors } from "./errors.ts";
 import type { TapPort } from "./ports.ts";
@@ -144,7 +144,7 @@ export class Traces {
 
 function wantsOf({ clientId, filter }: TraceSpec): (event: TapEvent) => boolean {
   if (filter === undefined) return (event) => event.clientId === clientId;
-  const parsed = parseTopicFilter(filter);
+  const parsed = parseTopicFilter(filter, topicLimitsHighest);
   return ({ topic }) => topic !== undefined && matches(parsed, splitTopic(topic));
 }
 

@@ -18,6 +18,7 @@ import type {
 import type { SessionLink, Subscription } from "./api.ts";
 import type { SessionContext } from "./context.ts";
 import { type Choice, chooseDelivery, isExpired } from "./core/choose.ts";
+import type { Reservation } from "./core/reservation.ts";
 
 /** `tail`: as far as this node had applied by then. */
 export type Return = { readonly tail: Positions; readonly wallUs: number };
@@ -27,6 +28,7 @@ export type Backlog = {
   readonly link: Pick<SessionLink, "unfit" | "awaitsRules">;
   readonly filters: readonly SubscriberFilter<Subscription>[];
   readonly positions: Positions;
+  readonly reservation: Pick<Reservation, "inDoubt">;
   /** When the client came back: what is later has not waited for it. */
   readonly until: Return;
   /** It lies above the cursor, and is sent again from its record. */
@@ -110,6 +112,8 @@ export class BacklogTrim implements SubscriberPort<Subscription> {
     if (this.#backlog.isInFlight(ttv.ref)) return true;
     const choice = chooseDelivery(ttv, matches, this.#backlog.clientId);
     if (choice === undefined || !choice.owed || isExpired(ttv, clock.wallUs())) return true;
+    // What may have been sent at QoS 0 is not sent again.
+    if (choice.qos === 0 && this.#backlog.reservation.inDoubt(shard, ttv.timeUs)) return true;
     if (this.#isDenied(ttv, choice)) return true;
     if (this.#newest.size > timesFreeMax && !trimPlaces.take(this)) return false;
     this.#newest.add(shard, ttv.timeUs);

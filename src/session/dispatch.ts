@@ -242,6 +242,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.#trim?.close();
     this.#trim = undefined;
     this.#trimUntil = undefined;
+    this.#replaced = undefined;
     this.#subscriber?.close();
     this.#subscriber = undefined;
     for (const [shard, timeUs] of this.#context.store.tail()) this.#cursor.set(shard, timeUs);
@@ -572,9 +573,10 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   /** Before the first delivery of a resumed session: what is above `backlogMax` is passed over. */
   #startTrim(until: Return): void {
-    const { host, link } = this.#parts;
+    const { host, link, reservation } = this.#parts;
     const backlog = {
       link,
+      reservation,
       clientId: host.clientId,
       filters: host.filters(),
       positions: new Map(this.#cursor),

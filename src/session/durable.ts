@@ -48,7 +48,13 @@ import type { SessionKeys } from "./keys.ts";
 import { type CollectedJobs, type JobHost, RetainedJobs } from "./retained-jobs.ts";
 import { createOutbound, type SendingHost, sendQos0 } from "./sending.ts";
 import type { BuiltWrites, StateOperation } from "./state-writer.ts";
-import { type ChangedState, changeWrites, guarded, type StoredSession } from "./stored-session.ts";
+import {
+  type ChangedState,
+  changeWrites,
+  deleteKey,
+  guarded,
+  type StoredSession,
+} from "./stored-session.ts";
 
 /** What a claim has made of the stored session. */
 export type ClaimedSession = {
@@ -165,12 +171,13 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   skipBacklog(): Promise<void> {
     if (this.#stopped) return Promise.reject(this.#stoppedError());
     this.#dispatch.skip();
+    const jobs = this.#jobs.purge().map((filter) => deleteKey(this.keys.job(filter)));
     // As it stands now: what is sent until it is written has no record yet.
     const cursor = { key: this.keys.cursor, value: encodeCursor(this.#dispatch.cursor) };
     // Behind it nothing older is on its way.
     return new Promise((resolve, reject) => {
       this.submit({
-        build: () => guarded(this.keys, this.epoch, [cursor]),
+        build: () => guarded(this.keys, this.epoch, [...jobs, cursor]),
         done: (error) => (error === undefined ? resolve() : reject(error)),
       });
     });

@@ -211,6 +211,16 @@ export class RetainedJobs {
     return existed;
   }
 
+  /** What is unsent of answered SUBSCRIBEs is dropped. Gives the filters whose rows are to go. */
+  purge(): string[] {
+    const active = [...this.#jobs.values()].filter((job) => job.active);
+    for (const job of active) {
+      this.#delete(job.filter);
+      this.#changedLazily(job);
+    }
+    return active.map(({ filter }) => filter);
+  }
+
   /** What the cursor would have brought for a filter it does not bring any more. */
   #forgetUnknown(): void {
     this.#mayHaveUnknown = false;

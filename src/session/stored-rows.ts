@@ -6,6 +6,7 @@
 // that another node deals for is counted by its claim.
 
 import { followRows, type MapShard, unescapeLevel } from "../store/index.ts";
+import { topicErrors, topicFilterFault, topicLimitsWidest } from "../topic/index.ts";
 import type { SessionContext } from "./context.ts";
 import { decodeGroup, decodeSubscription, type SubscriptionRecord } from "./core/records.ts";
 import { sharedTopicFilter } from "./groups/member.ts";
@@ -61,7 +62,11 @@ export class StoredRows {
 
   #put(shard: MapShard, key: string, value: Buffer): void {
     const { context, shared } = this.#parts;
-    const record = this.#readable(key, () => decodeSubscription(value));
+    const record = this.#readable(key, () => {
+      const decoded = decodeSubscription(value);
+      checkFilter(decoded.subscription.filter);
+      return decoded;
+    });
     if (record === undefined) return;
     const level = clientLevelOf(key);
     const { filter, qos } = record.subscription;
@@ -104,7 +109,7 @@ export class StoredRows {
     await followRows(shard, groupPrefix, {
       put: (key, value) => {
         if (!key.endsWith(groupClaimSuffix) || filters.has(key)) return;
-        const name = this.#readable(key, () => decodeGroup(value));
+        const name = this.#readable(key, () => checkFilter(decodeGroup(value)));
         const filter = name === undefined ? undefined : sharedTopicFilter(name);
         if (filter === undefined) return;
         filters.set(key, filter);
@@ -127,4 +132,12 @@ export class StoredRows {
       return undefined;
     }
   }
+}
+
+/** A row of which no interest can be made is as good as damaged. @throws TOPIC_FILTER_INVALID. */
+function checkFilter(name: string): string {
+  const filter = sharedTopicFilter(name) ?? name;
+  const fault = topicFilterFault(filter, topicLimitsWidest);
+  if (fault === undefined) return name;
+  throw topicErrors.filterInvalid({ filter: JSON.stringify(name), fault });
 }

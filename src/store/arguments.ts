@@ -5,6 +5,7 @@
 // Every message passes here: no check allocates unless it refuses.
 
 import type { CodedError } from "../base/index.ts";
+import { topicLimitsHighest } from "../topic/index.ts";
 import type { AppendRequest, AppendRun, PublisherClaim, RunExpiry } from "./api.ts";
 import { storeErrors } from "./errors.ts";
 
@@ -18,7 +19,7 @@ export function isText(value: unknown): value is string {
 }
 
 /** What is learned of topics is walked by recursion. */
-const topicLevelsMax = 1024;
+const topicLevelsMax = topicLimitsHighest.levelsMax;
 
 function isTopic(value: unknown): boolean {
   if (!isText(value)) return false;

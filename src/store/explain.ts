@@ -1,7 +1,7 @@
 // What a filter costs to read: the streams it touches in each generation, and the blocks of them that
 // their summaries cannot rule out. Reads index rows, never blocks, up to a limit.
 
-import { parseTopicFilter, type TopicFilter } from "../topic/index.ts";
+import { parseTopicFilter, type TopicFilter, topicLimitsHighest } from "../topic/index.ts";
 import type { PlannedStream } from "./core/lts.ts";
 import type { OpenDatabase } from "./databases.ts";
 import { mayMatch } from "./layout/summary.ts";
@@ -24,7 +24,7 @@ export async function explainFilter(
   text: string,
   options: ExplainOptions,
 ): Promise<Explanation> {
-  const filter = parseTopicFilter(text);
+  const filter = parseTopicFilter(text, topicLimitsHighest);
   const budget: Budget = { rows: options.rowsMax ?? rowsMaxDefault };
   const look = { sinceUs: options.sinceUs ?? 0, budget };
   const streams: ExplainedStream[] = [];

@@ -2,7 +2,7 @@
 // time of the oldest. Blocks are read only where their summary says that a match is possible, and of
 // each stream only up to the first match, up to a limit over all streams.
 
-import { parseTopicFilter, type TopicFilter } from "../topic/index.ts";
+import { parseTopicFilter, type TopicFilter, topicLimitsHighest } from "../topic/index.ts";
 import type { Positions, ShardNumber } from "./api.ts";
 import type { PlannedStream } from "./core/lts.ts";
 import type { Residual } from "./core/structure.ts";
@@ -30,7 +30,10 @@ export async function waitingStreams(
   options: WaitingOptions,
 ): Promise<WaitingStreams> {
   const { positions, nowUs, blocksMax = blocksMaxDefault } = options;
-  const parsed = wishes.map(({ filter, start }) => ({ filter: parseTopicFilter(filter), start }));
+  const parsed = wishes.map(({ filter, start }) => ({
+    filter: parseTopicFilter(filter, topicLimitsHighest),
+    start,
+  }));
   const budget: Budget = { blocks: blocksMax, streams: options.streamsMax ?? streamsMaxDefault };
   const streams: WaitingStream[] = [];
   for (const { record, logs } of databases) {

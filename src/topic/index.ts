@@ -34,6 +34,7 @@ export {
   type TopicLimits,
   topicBytesMax,
   topicLimitsDefault,
+  topicLimitsHighest,
   topicLimitsWidest,
   topicNameFault,
 } from "./words.ts";

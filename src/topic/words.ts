@@ -14,6 +14,8 @@ export type TopicLimits = {
 };
 
 export const topicLimitsDefault: TopicLimits = { levelsMax: 128, controlCharacters: "allow" };
+/** The most that can be allowed to clients: operators and programs see whatever these have sent. */
+export const topicLimitsHighest: TopicLimits = { levelsMax: 1024, controlCharacters: "allow" };
 /** Those of the protocol alone: for what was admitted once, whatever the limits are today. */
 export const topicLimitsWidest: TopicLimits = { levelsMax: 65_535, controlCharacters: "allow" };
 

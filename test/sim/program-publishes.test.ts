@@ -4,6 +4,8 @@ import { expect, onTestFinished, test, vi } from "vitest";
 import { turnMessagesMax } from "../../src/broker/portions.ts";
 import { frameOf, type PublishOptions } from "../../src/node/embed/message.ts";
 import { nodeErrors } from "../../src/node/errors.ts";
+import { encodeGroup } from "../../src/session/core/records.ts";
+import { groupKeys } from "../../src/session/keys.ts";
 import { storeErrors } from "../../src/store/index.ts";
 import { BrokerWorld, type BrokerWorldOptions } from "../support/broker-world.ts";
 import { codeOf } from "../support/embedded.ts";
@@ -207,4 +209,21 @@ test("on a cluster the loops of two programs do not take each other over", async
   await clock.complete(machines[0]!.node!.inside.publish("t", "m"));
   const firsts = await clock.complete(Promise.all(loops.map((loop) => loop.next())));
   expect(firsts.map(({ value }) => String(value?.payload))).toEqual(["m", "m", "m"]);
+});
+
+test("a member starts beside the row of a group whose filter is none", async () => {
+  const cluster = new MqttCluster("program groups");
+  onTestFinished(() => cluster.end());
+  await cluster.start();
+  const { machines, clock } = cluster;
+  const name = "$share/g/";
+  const writes = [{ key: groupKeys(name).claim, value: encodeGroup(name) }];
+  const state = machines[0]!.node!.store.state(name);
+  await clock.complete(new Promise((done) => state.write(writes, [], done)));
+  const last = machines[2]!;
+  await last.stop();
+  last.begin();
+  await clock.runUntil(() => last.node !== undefined || last.failure !== undefined);
+  expect(last.failure).toBeUndefined();
+  expect(last.events.map(({ event }) => event)).toContain("session.record_corrupt");
 });

@@ -4,7 +4,7 @@
 import { type Clock, type CodedError, isCodedError } from "../../base/index.ts";
 import type { Retained } from "../../session/index.ts";
 import type { Ttv } from "../../store/index.ts";
-import { parseTopicFilter, parseTopicName } from "../../topic/index.ts";
+import { parseTopicFilter, parseTopicName, topicLimitsHighest } from "../../topic/index.ts";
 import { limitDefault } from "../contract/values.ts";
 import type { AnswerOf, InputOf } from "../contract.ts";
 import { adminErrors } from "../errors.ts";
@@ -36,7 +36,7 @@ export function messageHandlers(running: Running, clock: Clock, totals: Totals):
   return {
     listRetained: async ({ query }, caller, isAbandoned) => {
       const show = payloadShown(query.payload, caller);
-      const { text } = parseTopicFilter(query.filter ?? "#");
+      const { text } = parseTopicFilter(query.filter ?? "#", topicLimitsHighest);
       const countMax = query.limit ?? limitDefault;
       const isShown = await readable(running, caller, text);
       const { retained } = running();
@@ -49,7 +49,7 @@ export function messageHandlers(running: Running, clock: Clock, totals: Totals):
     },
     getRetained: async ({ query: { topic, payload } }, caller) => {
       const show = payloadShown(payload, caller, "whole");
-      const name = parseTopicName(topic);
+      const name = parseTopicName(topic, topicLimitsHighest);
       const isShown = await readable(running, caller, name);
       const message = await running().retained.get(name);
       if (message === undefined || !isShown(name)) throw missing("retained message at", topic);
@@ -58,7 +58,7 @@ export function messageHandlers(running: Running, clock: Clock, totals: Totals):
     deleteRetained: ({ body }) => deleteRetained(running(), body),
     publish: async ({ body }, { user }) => {
       const { payload = "", payloadBase64 } = body;
-      const topic = parseTopicName(body.topic);
+      const topic = parseTopicName(body.topic, topicLimitsHighest);
       if (user !== undefined && !(await running().access.rightsOf(user))("publish", topic)) {
         throw denied("write", topic);
       }
@@ -71,14 +71,16 @@ export function messageHandlers(running: Running, clock: Clock, totals: Totals):
         messageExpiryS: body.messageExpiryS,
         contentType: body.contentType,
         responseTopic:
-          body.responseTopic === undefined ? undefined : parseTopicName(body.responseTopic),
+          body.responseTopic === undefined
+            ? undefined
+            : parseTopicName(body.responseTopic, topicLimitsHighest),
         userProperties: body.userProperties ?? [],
       });
       return { done: true };
     },
     queryHistory: async ({ query }, caller, isAbandoned) => {
       const show = payloadShown(query.payload, caller, query.whole ? "whole" : "beginning");
-      const filter = parseTopicFilter(query.filter).text;
+      const filter = parseTopicFilter(query.filter, topicLimitsHighest).text;
       checkRange(query);
       const { store } = running();
       const wanted = {
@@ -171,7 +173,7 @@ async function deleteRetained(
   parts: Clearing,
   { filter, dryRun, after, limit }: InputOf<"deleteRetained">["body"],
 ): Promise<AnswerOf<"deleteRetained">> {
-  const { text } = parseTopicFilter(filter);
+  const { text } = parseTopicFilter(filter, topicLimitsHighest);
   await parts.reach?.states();
   const page = await retainedPage(parts.retained, text, after, limit ?? limitDefault);
   if (!dryRun) await Promise.all(page.messages.map((message) => clear(parts, message)));
@@ -183,7 +185,7 @@ async function deleteRetained(
 async function clear(parts: Clearing, message: Ttv): Promise<void> {
   try {
     await parts.publish({
-      topic: parseTopicName(message.topic),
+      topic: parseTopicName(message.topic, topicLimitsHighest),
       payload: Buffer.alloc(0),
       qos: 0,
       retain: true,

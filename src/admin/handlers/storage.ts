@@ -1,7 +1,11 @@
 // Databases, groups, shards, generations, streams, holds: views of the store and changes to it.
 
 import type { HoldInfo, StoreOperator } from "../../store/index.ts";
-import { parseSubscriptionFilter, parseTopicFilter } from "../../topic/index.ts";
+import {
+  parseSubscriptionFilter,
+  parseTopicFilter,
+  topicLimitsHighest,
+} from "../../topic/index.ts";
 import type { AnswerOf } from "../contract.ts";
 import { adminErrors } from "../errors.ts";
 import { given, type Handlers, listOf, type Running } from "../handler-types.ts";
@@ -103,7 +107,7 @@ export function storageHandlers(running: Running): StorageHandlers {
       listOf(await operator().streams(shard, generation)),
     explainFilter: async ({ query }) => {
       const { filter, ...options } = query;
-      const { text } = parseSubscriptionFilter(filter).filter;
+      const { text } = parseSubscriptionFilter(filter, topicLimitsHighest).filter;
       const found = await operator().explain(text, given(options));
       return {
         ...found,

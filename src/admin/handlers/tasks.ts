@@ -1,6 +1,6 @@
 // Tasks: those of this node, and on a cluster its moves, which are of all nodes and for admins.
 
-import { parseTopicFilter } from "../../topic/index.ts";
+import { parseTopicFilter, topicLimitsHighest } from "../../topic/index.ts";
 import { listOfNodes } from "../all-nodes.ts";
 import * as answers from "../contract/answers.ts";
 import { adminErrors } from "../errors.ts";
@@ -28,7 +28,7 @@ export function taskHandlers(host: AdminHost, tasks: Tasks, running: Running): T
     startTask: ({ body: { kind, ...options } }, caller) => {
       running();
       if (kind === "drop") checkRole(caller, "admin", "to drop what is stored");
-      if (options.filter !== undefined) parseTopicFilter(options.filter);
+      if (options.filter !== undefined) parseTopicFilter(options.filter, topicLimitsHighest);
       checkRange(options);
       return tasks.start(kind, given(options));
     },

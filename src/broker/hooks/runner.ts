@@ -4,7 +4,7 @@
 import { type Clock, type Logger, toError } from "../../base/index.ts";
 import { createFrame, type Properties, publishPropertiesFault } from "../../mqtt/index.ts";
 import type { Qos } from "../../session/index.ts";
-import { topicNameFault } from "../../topic/index.ts";
+import { topicLimitsHighest, topicNameFault } from "../../topic/index.ts";
 import type { BrokerCounters } from "../counters.ts";
 import { checkHooks, isOrdinary } from "./check.ts";
 import { copyProperties, frozen } from "./content.ts";
@@ -264,7 +264,8 @@ function readPublish(answer: unknown, value: HookPublish): Decided<HookPublish> 
   if (!hasOnly(answer, Object.keys(value))) return "nonsense";
   const changed = { ...value, ...(answer as PublishChange) };
   const { topic, payload, qos, retain, properties } = changed as Record<string, unknown>;
-  if (typeof topic !== "string" || topicNameFault(topic) !== undefined) return "nonsense";
+  if (typeof topic !== "string" || topicNameFault(topic, topicLimitsHighest) !== undefined)
+    return "nonsense";
   // At another QoS the client could not finish what it began.
   if (!(payload instanceof Uint8Array) || qos !== value.qos) return "nonsense";
   if (typeof retain !== "boolean" || typeof properties !== "object") return "nonsense";

@@ -6,7 +6,12 @@
 import type { Clock } from "../../base/index.ts";
 import type { Broker, ProgramPublisher } from "../../broker/index.ts";
 import { escapeLevel, type MapEntry, type MapTransaction, type Store } from "../../store/index.ts";
-import { parseTopicFilter, parseTopicName } from "../../topic/index.ts";
+import {
+  parseSubscriptionFilter,
+  parseTopicFilter,
+  parseTopicName,
+  topicLimitsHighest,
+} from "../../topic/index.ts";
 import { nodeErrors } from "../errors.ts";
 import { amountRule, checkArgument, checkOptions, rules } from "./arguments.ts";
 import { Calls, rejecting } from "./calls.ts";
@@ -89,7 +94,7 @@ export class InsideFace implements Inside {
       checkArgument("the topic of publish", topic, rules.text);
       checkArgument("the payload of publish", payload, payloadRule);
       checkPublishOptions(options);
-      parseTopicName(topic);
+      parseTopicName(topic, topicLimitsHighest);
       this.#publisher ??= this.#parts.broker.createPublisher();
       return this.#publisher.publish(frameOf(topic, payload, options));
     });
@@ -103,7 +108,7 @@ export class InsideFace implements Inside {
     const wanted = typeof filters === "string" ? [filters] : filters;
     checkArgument("the filters of subscribe", wanted, filtersRule);
     checkOptions<SubscribeOptions>("subscribe", options, subscribeRules);
-    for (const filter of wanted) parseTopicFilter(filter);
+    for (const filter of wanted) parseSubscriptionFilter(filter, topicLimitsHighest);
     const { name } = options;
     const { broker, clock, node } = this.#parts;
     const place = node === undefined ? "" : `at ${node}/`;
@@ -141,7 +146,7 @@ export class InsideFace implements Inside {
     this.#checkOpen();
     checkArgument("the filter of history", filter, rules.text);
     checkOptions<HistoryOptions>("history", options, historyRules);
-    parseTopicFilter(filter);
+    parseTopicFilter(filter, topicLimitsHighest);
     yield* readHistory({ ...this.#parts, calls: this.#histories, lost }, filter, options);
   }
 

@@ -6,7 +6,7 @@
 // batch is taken, those who got nothing of it come first. Carrying batches and grants is the caller's.
 
 import { type Clock, createCounters, systemClock } from "../../base/index.ts";
-import { parseTopicFilter } from "../../topic/index.ts";
+import { parseTopicFilter, topicLimitsHighest } from "../../topic/index.ts";
 import type {
   DeliverableTtv,
   MissedReport,
@@ -270,7 +270,7 @@ function parseSubscription(given: SparseSubscription) {
 function parseFilter(given: SparseFilter): SubscriberFilter<undefined> {
   if (typeof given?.filter !== "string") throw invalid("filter", given?.filter);
   const { filter, start } = given;
-  parseTopicFilter(filter);
+  parseTopicFilter(filter, topicLimitsHighest);
   return { filter, start: parseTimes("start", start), context: undefined };
 }
 

@@ -12,6 +12,7 @@ import type { LocalStore } from "../../../src/store/index.ts";
 import { LogShard } from "../../../src/store/log-shard.ts";
 import { storeError } from "../../support/fake-store.ts";
 import { World } from "../../support/session-world.ts";
+import { append, appendRequest } from "../../support/store-calls.ts";
 
 async function away(backlogMax: number, wake: "now" | "soon" = "now"): Promise<World> {
   return World.start({ settings: { backlogMax }, store: { wake } });
@@ -126,6 +127,44 @@ test.each(["a trim", "a purge"])(
     await s.connect();
     await world.advance(50);
     expect(got()).toEqual(["new"]);
+  },
+);
+
+test("stored QoS 0 that may have been sent before a crash takes no place", async () => {
+  const world = await World.start({ settings: { backlogMax: 2, storeQos0: true } });
+  const s = await world.client("s").connect();
+  await s.subscribe("t");
+  s.room = 0;
+  await world.publish("p", "t", "acked");
+  const stored = { topic: "t", publisher: "p", qos: 0 } as const;
+  for (let left = 3; left > 0; left--) {
+    await world.clock.complete(append(world.anyStore, appendRequest("t", "doubt", stored)));
+  }
+  await world.crash();
+  s.room = Number.POSITIVE_INFINITY;
+  s.take();
+  await s.connect();
+  await world.advance(50);
+  expect(s.take().map((line) => line.split(" ").at(-1))).toEqual(["acked"]);
+});
+
+test.each(["goes on", "crashes"])(
+  "a purge drops the retained messages that a connected session is owed, which %s",
+  async (how) => {
+    const world = await away(Number.POSITIVE_INFINITY);
+    for (let n = 1; n <= 9; n++) await world.publish("p", `r/${n}`, "r", { retain: true });
+    const s = await world.client("s").connect({ receiveMaximum: 2 });
+    await s.subscribe("r/#");
+    await world.advance(2000);
+    await world.clock.complete((s.session as DurableSession).skipBacklog());
+    s.autoAck = true;
+    if (how === "crashes") {
+      await world.crash();
+      s.take();
+      await s.connect();
+    } else for (const packetId of [1, 2]) s.puback(packetId);
+    await world.advance(2000);
+    expect(s.take().filter((line) => line.startsWith("publish"))).toHaveLength(2);
   },
 );
 

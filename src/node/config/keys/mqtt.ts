@@ -1,5 +1,6 @@
 // Keys: the MQTT front end and its sessions. See `../keys.ts` for the rules.
 
+import { topicLimitsHighest } from "../../../topic/index.ts";
 import { choice, count, duration, flag, group, size, text } from "../schema.ts";
 import { day, gib, kib, mib, minute, second, uint16Max } from "./units.ts";
 
@@ -73,7 +74,7 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     reload: "restart",
     fallback: "128",
     min: 1,
-    max: 1024,
+    max: topicLimitsHighest.levelsMax,
   }),
   userPropertiesMax: count({
     doc: "User properties of one packet. Beyond: 0x97.",

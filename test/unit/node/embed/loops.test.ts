@@ -162,3 +162,16 @@ test("a loop hears what a database took that was dropped while nobody looped", a
     expect([await loop(messages), messages.lostCount]).toEqual([[], lostCount]);
   }
 });
+
+test.each(["$share/g/", "$share/g", "$share//a", "$share/+/a", "$share/#"])(
+  "%s is refused, and leaves nothing",
+  async (filter) => {
+    const { world, inside } = await start();
+    await expect(inside.subscribe(filter, { name: "n" })).rejects.toMatchObject({
+      code: "TOPIC_FILTER_INVALID",
+    });
+    expect(
+      await world.clock.complete(world.broker.sessions.inspector.get("$inside/by name/n")),
+    ).toBeUndefined();
+  },
+);
