@@ -39,10 +39,14 @@ export type SubscribeOptions = {
 /** Client ids of this length are taken as keys. */
 const nameBytesMax = 1000;
 
+function isClientId(name: string): boolean {
+  return Buffer.byteLength(name) <= nameBytesMax && !name.includes("\0");
+}
+
 export const subscribeRules: Rules<SubscribeOptions> = {
   name: {
-    expected: `a text of 1 to ${nameBytesMax} bytes`,
-    holds: (name) => rules.name.holds(name) && Buffer.byteLength(name as string) <= nameBytesMax,
+    expected: `a text of 1 to ${nameBytesMax} bytes without U+0000`,
+    holds: (name) => rules.name.holds(name) && isClientId(name as string),
   },
   dropOtherFilters: rules.flag,
   qos: rules.qos,

@@ -225,6 +225,11 @@ test("nobody becomes the program itself, not even by a hook", async () => {
   expect(await connackOf(client)).not.toBe(0);
 });
 
+test("a user name that is cut within a character lets nobody in", async () => {
+  const broker = await openBroker({ hooks: { authenticate: () => ({ user: "Zoe \ud83d" }) } });
+  expect(await connackOf(beginConnect(broker, { username: "u", password: "p" }))).not.toBe(0);
+});
+
 test.each(["$inside/1", "$inside/by name/rules"])("no client has the id %s", async (clientId) => {
   const client = beginConnect(await openBroker(), { clientId, clean: false });
   expect(await connackOf(client)).toBe(0x85);

@@ -151,6 +151,7 @@ test("calls with wrong arguments are told which", async () => {
     ["subscribe", [[]], "the filters of subscribe: got a list, expected a filter, or a list"],
     ["subscribe", ["a", { windowMax: 0 }], "expected a whole number from 1 to 65535"],
     ["subscribe", ["a", { name: "" }], "expected a text of 1 to 1000 bytes"],
+    ["subscribe", ["a", { name: "a\0" }], "bytes without U+0000"],
     ["subscribe", ["a", { expiryS: -1 }], "expected a whole number from 1 to 4294967295"],
     ["subscribe", ["a", { signal: {} }], "got an object, expected an AbortSignal"],
     ["retained", [undefined], "the topic of retained: got undefined"],
