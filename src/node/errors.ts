@@ -67,6 +67,12 @@ export const nodeErrors = defineErrors({
     message: "the subscription was ended by the broker with reason code {reasonCode}",
     help: "0x97: too much waited in memory; read faster, or use a name and subscribe again. 0x8E: taken over.",
   },
+  callsTooMany: {
+    code: "NODE_CALLS_TOO_MANY",
+    kind: "retry",
+    message: "{countMax} calls of transact, retained and subscribe have not ended yet",
+    help: "This one has done nothing. Await earlier calls first.",
+  },
   certificateRefused: {
     code: "NODE_CERTIFICATE_REFUSED",
     kind: "invalid",

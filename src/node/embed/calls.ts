@@ -1,7 +1,7 @@
 // Calls of the program that are under way. What serves them may be gone before it answers: then they
 // are answered in its place, so that no call is waited for in vain.
 //
-// Bounded by the program, which holds a promise for each.
+// Their number is bounded by who tracks them, by `size`.
 
 export class Calls {
   readonly #rejects = new Set<(error: Error) => void>();

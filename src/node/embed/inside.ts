@@ -32,7 +32,10 @@ import {
   subscribeRules,
 } from "./subscription.ts";
 
-/** Each call throws NODE_ARGUMENT_INVALID for a slip of the hand, NODE_CLOSED and NODE_CRASHED. */
+/**
+ * Each call throws NODE_ARGUMENT_INVALID for a slip of the hand, NODE_CLOSED and NODE_CRASHED;
+ * `subscribe`, `retained` and `transact` also NODE_CALLS_TOO_MANY, where 50,000 of them have not ended.
+ */
 export interface Inside {
   /**
    * Resolves when the message is durable, as far as anybody durable wants it, and was handed to who
@@ -71,7 +74,12 @@ export type InsideParts = {
   readonly broker: Pick<Broker, "sessions" | "createPublisher">;
   /** Of a member of a cluster, where a client id is one at all nodes. */
   readonly node?: number | undefined;
+  /** Calls of `subscribe`, `retained` and `transact` that have not ended; further ones are refused. */
+  readonly callsMax?: number;
 };
+
+/** Each holds 5 to 9 KB: together about as much as the publishes that may wait. */
+const callsMaxDefault = 50_000;
 
 export class InsideFace implements Inside {
   readonly #parts: InsideParts;
@@ -83,6 +91,8 @@ export class InsideFace implements Inside {
   #subscriptionCount = 0;
   /** Why nothing is taken any more. */
   #gone: Error | undefined;
+  /** One for all: who is refused makes many calls, and may keep each answer. */
+  #tooMany: Error | undefined;
 
   constructor(parts: InsideParts) {
     this.#parts = parts;
@@ -104,7 +114,7 @@ export class InsideFace implements Inside {
     filters: string | readonly string[],
     options: SubscribeOptions = {},
   ): Promise<InsideSubscription> {
-    this.#checkOpen();
+    this.#checkRoom();
     const wanted = typeof filters === "string" ? [filters] : filters;
     checkArgument("the filters of subscribe", wanted, filtersRule);
     checkOptions<SubscribeOptions>("subscribe", options, subscribeRules);
@@ -151,14 +161,14 @@ export class InsideFace implements Inside {
   }
 
   async retained(topic: string): Promise<InsideMessage | undefined> {
-    this.#checkOpen();
+    this.#checkRoom();
     checkArgument("the topic of retained", topic, rules.text);
     const found = await this.#calls.track(this.#parts.broker.sessions.retained.get(topic));
     return found === undefined ? undefined : messageOf(found);
   }
 
   async transact<T>(owner: string, body: (tx: MapTransaction) => Promise<T>): Promise<T> {
-    this.#checkOpen();
+    this.#checkRoom();
     checkArgument("the owner of transact", owner, rules.name);
     checkArgument("the body of transact", body, rules.call);
     const prefix = `app/${escapeLevel(owner)}/`;
@@ -186,6 +196,14 @@ export class InsideFace implements Inside {
 
   #checkOpen(): void {
     if (this.#gone !== undefined) throw this.#gone;
+  }
+
+  #checkRoom(): void {
+    this.#checkOpen();
+    const countMax = this.#parts.callsMax ?? callsMaxDefault;
+    if (this.#calls.size < countMax) return;
+    this.#tooMany ??= nodeErrors.callsTooMany({ countMax });
+    throw this.#tooMany;
   }
 }
 
