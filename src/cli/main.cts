@@ -10,6 +10,9 @@ if (!(Number(process.env.UV_THREADPOOL_SIZE) >= threadsMin)) {
   process.env.UV_THREADPOOL_SIZE = String(threadsMin);
 }
 
+// A reload that comes before anything is read has nothing to do, but its signal would end the process.
+if (process.argv[2] === "start") process.on("SIGHUP", () => undefined);
+
 /** entry.ts and all behind it, as the build has joined it (docs/decisions/043-bundled-command.md). */
 const bundledEntry = "../command/entry.js";
 

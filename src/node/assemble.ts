@@ -92,6 +92,8 @@ export type StoreMember = {
   /** `node 1, n1, of the cluster plant` */
   readonly label: string;
   readonly port: ClusterPort;
+  /** Watches that of `cluster.tls`, where there is one. */
+  readonly certificates: Security["certificates"];
   readonly channel: NodeChannel;
   /** Follows no jump that a majority has not made. */
   readonly clock: ClusterNode["clock"];

@@ -31,6 +31,8 @@ export type RunningNode = {
   databases(): readonly DatabaseInfo[];
   /** Users, keys and rules; `reload` reads their files again. */
   readonly security: SecurityFace;
+  /** As `security.reload`, with the certificate of a member; also at a store node. */
+  reloadFiles(): Promise<void>;
   /** The HTTP interface, where there is one; `firstKey` when this start made the first API key. */
   readonly admin: AdminAddress | undefined;
   /** What the program that the node runs in can do with it. */
@@ -92,7 +94,8 @@ export async function composeNode(
     ballast.start();
     const { listeners, parts, security } = assembled;
     const readyMs = clock.elapsedMs() - startedMs;
-    const certificates = () => security?.certificates.list() ?? [];
+    const certificates = () =>
+      [security, parts.member].flatMap((of) => of?.certificates.list() ?? []);
     const secured = security === undefined ? {} : { security };
     operated?.ready({ ...parts, ...secured, listeners, readyMs, certificates });
     closer.defer(() => operated?.drain());
@@ -116,6 +119,11 @@ export async function composeNode(
       },
       get security() {
         return served(security);
+      },
+      reloadFiles: async () => {
+        await parts.member?.certificates.look();
+        parts.member?.certificates.demandGood();
+        await security?.reload();
       },
       failed: failure.promise,
       abandon: async (error) => {

@@ -99,6 +99,11 @@ test("two members form a cluster over TLS, and what one is told the other has", 
       const metrics = await (await fetch(`${first.url}/metrics`, { headers })).text();
       expect(metrics).toMatch(/^flagstone_cluster_link_dialled_total [1-9]/m);
       expect(metrics).toMatch(/^flagstone_cluster_raft_frames_sent_total [1-9]/m);
+      expect(metrics).toMatch(/^flagstone_certificate_expiry_timestamp_seconds.*"cluster.tls"/m);
+      await writeFile(join(folder, "node1.pem"), node2Certificate);
+      await expect(first.call("POST", "/config/reload", {})).rejects.toThrow("is not the key of");
+      await writeFile(join(folder, "node1.pem"), node1Certificate);
+      await first.call("POST", "/config/reload", {});
     } finally {
       for (const node of nodes) await node.kill();
     }

@@ -72,13 +72,18 @@ async function runNode(
   const { logger, configuration } = components;
   io.outliveReader();
   io.lowerCompaction?.(settings.store.compactionNice, { clock: io.clock, logger });
-  const stopAsked = stopRequested(io, logger, () => configuration.onSignal());
+  let wasReloaded = false;
+  const stopAsked = stopRequested(io, logger, () => {
+    wasReloaded = true;
+    void configuration.onSignal();
+  });
   const started = await Promise.race([startNode(settings, components), stopAsked]);
   if (typeof started === "string") return endStart(started, logger, io);
   const node = started;
-  const isStoreNode = node.member !== undefined && settings.cluster.storeOnly;
-  if (!isStoreNode) configuration.secureWith(() => node.security.reload());
+  configuration.secureWith(() => node.reloadFiles());
   configuration.fitTo(() => node.databases());
+  // One during the start has not reached users and rules, which may have been read before it.
+  if (wasReloaded) await configuration.onSignal();
   watchTestSignals(io, node.store, logger);
   io.out(`${bannerLines(factsOf(node, io)).join("\n")}\n`);
   io.serving?.();

@@ -7,6 +7,7 @@ import {
   type ListenAddress,
   type Logger,
   type Network,
+  type TlsMaterial,
 } from "../../base/index.ts";
 import {
   type ClusterNodeSettings,
@@ -15,7 +16,7 @@ import {
   type Founding,
   type NodeKind,
 } from "../../cluster/index.ts";
-import { createTlsNetwork, defaultHostSettings } from "../../raft/index.ts";
+import { createTlsNetwork, defaultHostSettings, type PeerCertificates } from "../../raft/index.ts";
 import { isWildcard, parseHostPort, parseSeed, parseService } from "../config/cluster-rules.ts";
 import type { Settings } from "../config/keys.ts";
 import type { DataDir } from "../data-dir.ts";
@@ -27,7 +28,7 @@ import {
   roomBytesOf,
   storeSettings,
 } from "../room-settings.ts";
-import { readMemberMaterial } from "../security/certificates.ts";
+import { type CertificateWatch, readMemberMaterial } from "../security/certificates.ts";
 import { memberCertificateFaults } from "../security/member-certificate.ts";
 
 /** Of the machine, or of the container where that has less. */
@@ -107,19 +108,29 @@ function addressesOf(list: readonly string[]): Map<string, ListenAddress> {
 }
 
 /**
- * Of members: mutual TLS where there are certificates. One that the others would refuse is only
- * warned of: they judge it, by their own clocks and authorities.
+ * Of members: mutual TLS where there are certificates. At a start one that the others would refuse is
+ * only warned of: they judge it, by their own clocks and authorities. Later it replaces none.
  * @throws NODE_SECURITY_FILE_UNREADABLE.
  */
 export async function memberNetwork(
   { cluster }: Settings,
   { network, clock, logger }: { network: Network; clock: Clock; logger: Logger },
+  certificates: CertificateWatch,
 ): Promise<Network> {
-  if (cluster.tls.cert === "") return network;
+  const { cert, key, ca } = cluster.tls;
+  if (cert === "") return network;
+  const faultsOf = (of: TlsMaterial) => memberCertificateFaults(cluster, of, clock.wallUs() / 1000);
   const material = await readMemberMaterial(cluster.tls);
-  for (const reason of memberCertificateFaults(cluster, material, clock.wallUs() / 1000)) {
-    logger.warn("cluster.certificate_unfit", { reason });
-  }
-  const { cert: certificate, key, ca: authority = "" } = material;
-  return createTlsNetwork({ certificate, key, authority });
+  for (const reason of faultsOf(material)) logger.warn("cluster.certificate_unfit", { reason });
+  const secured = createTlsNetwork(peerCertificatesOf(material));
+  await certificates.watch("cluster.tls", { cert, key, clientCa: ca }, material, (renewed) => {
+    const [fault] = faultsOf(renewed);
+    if (fault !== undefined) throw new Error(fault);
+    secured.renew(peerCertificatesOf(renewed));
+  });
+  return secured;
+}
+
+function peerCertificatesOf({ cert, key, ca = "" }: TlsMaterial): PeerCertificates {
+  return { certificate: cert, key, authority: ca };
 }

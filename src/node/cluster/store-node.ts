@@ -16,6 +16,7 @@ import type { Assemble, AssembleContext, NodeParts, StoreMember } from "../assem
 import { codedError, lastCheckpoint, syncBoundsMs } from "../assembly.ts";
 import { parseService } from "../config/cluster-rules.ts";
 import { closeAfterFailure } from "../failed-start.ts";
+import { CertificateWatch } from "../security/certificates.ts";
 import type { ClientPlace } from "./client-places.ts";
 import { withCommands } from "./dir-advice.ts";
 import { clusterPort } from "./member-port.ts";
@@ -64,6 +65,8 @@ export async function openMember(
   const refuse = (error: unknown): never => {
     throw withCommands(error, settings.data.dir);
   };
+  const certificates = new CertificateWatch(clock, logger);
+  closer.defer(() => certificates.close());
   const member = closer.own(
     await openClusterNode(await discoverSettings(context, { onPhase, stop }).catch(refuse), {
       disk,
@@ -72,7 +75,7 @@ export async function openMember(
       random,
       logger,
       syncTimes,
-      network: await memberNetwork(settings, components),
+      network: await memberNetwork(settings, components, certificates),
       prepare,
       onFull: (full) => full && context.spendBallast(),
       onPhase,
@@ -87,8 +90,8 @@ export async function openMember(
   const { store, log } = member;
   closer.defer(() => (isFailed ? undefined : lastCheckpoint(store, clock, logger)));
   closer.defer(() => (isFailed || isAlone(member) ? undefined : member.controller.drain(drainMs)));
-  const parts = { log, store, syncTimes, member: memberOf(member, context, clients) };
-  return { member, parts };
+  const shown = { ...memberOf(member, context, clients), certificates };
+  return { member, parts: { log, store, syncTimes, member: shown } };
 }
 
 /** A member is its directory, whatever it is called: but that may have been mounted by mistake. */
@@ -144,7 +147,7 @@ function memberOf(
   member: ClusterNode,
   context: AssembleContext,
   clients: Above["clients"],
-): StoreMember {
+): Omit<StoreMember, "certificates"> {
   const { settings, components } = context;
   const { node: name } = settings.cluster;
   const { node, roster, host, board, store, logs, channel } = member;

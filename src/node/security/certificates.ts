@@ -1,6 +1,6 @@
-// Certificates of listeners, read again by content: a pair that has changed on disk is used for new
-// handshakes within seconds, one that does not fit is told once and changes nothing. One that ends soon
-// is told once a day.
+// Certificates of listeners and of a member, read again by content: a pair that has changed on disk is
+// used for new handshakes within seconds, one that does not fit is told once and changes nothing. One
+// that ends soon is told once a day.
 
 import { createHash, createPrivateKey, X509Certificate } from "node:crypto";
 import {
@@ -14,7 +14,7 @@ import type { Settings } from "../config/keys.ts";
 import { nodeErrors } from "../errors.ts";
 import { readSecurityFile, warnWhenOpen } from "./files.ts";
 
-type Tls = Settings["listeners"][string]["tls"];
+type Tls = Pick<Settings["listeners"][string]["tls"], "cert" | "key" | "clientCa">;
 type SetTls = (material: TlsMaterial) => void;
 
 const lookMs = 5000;
@@ -23,8 +23,6 @@ type Watched = {
   readonly name: string;
   readonly tls: Tls;
   readonly set: SetTls;
-  /** Of the last material that was tried, good or bad. */
-  tried: string;
   /** Of the material in use. */
   used: string;
   /** Of the material in use. */
@@ -46,9 +44,7 @@ export const certificateWarnMs = 14 * 24 * 3600 * 1000;
 const dayMs = 24 * 3600 * 1000;
 
 /** @throws NODE_SECURITY_FILE_UNREADABLE. */
-export async function readMaterial(
-  tls: Pick<Tls, "cert" | "key" | "clientCa">,
-): Promise<TlsMaterial> {
+export async function readMaterial(tls: Tls): Promise<TlsMaterial> {
   const [cert, key] = [await readSecurityFile(tls.cert), await readSecurityFile(tls.key)];
   const ca = tls.clientCa === "" ? undefined : await readSecurityFile(tls.clientCa);
   return { cert, key, ca };
@@ -80,7 +76,7 @@ export class CertificateWatch {
     const expiresMs = checkedExpiryMs(tls, material);
     const digest = digestOf(material);
     const fault = undefined;
-    this.#watched.push({ name, tls, set, tried: digest, used: digest, expiresMs, fault });
+    this.#watched.push({ name, tls, set, used: digest, expiresMs, fault });
     this.#tellExpiry();
     await warnWhenOpen(tls.key, "secret", this.#logger);
     for (const path of [tls.cert, tls.clientCa]) {
@@ -125,9 +121,11 @@ export class CertificateWatch {
     try {
       const material = await readMaterial(tls);
       const digest = digestOf(material);
-      if (digest === watched.used) watched.fault = undefined;
-      if (digest === watched.tried) return false;
-      watched.tried = digest;
+      if (digest === watched.used) {
+        watched.fault = undefined;
+        return false;
+      }
+      // Also what was refused before: its time may have come.
       const expiresMs = checkedExpiryMs(tls, material);
       readable(tls.cert, "TLS does not take it", () => set(material));
       watched.used = digest;
@@ -138,8 +136,10 @@ export class CertificateWatch {
     } catch (error) {
       const reason = toError(error).message;
       const sinceMs = watched.fault?.sinceMs ?? Math.floor(this.#clock.wallUs() / 1000);
+      if (reason !== watched.fault?.reason) {
+        this.#logger.error("node.certificate_refused", { listener: name, reason });
+      }
       watched.fault = { reason, sinceMs };
-      this.#logger.error("node.certificate_refused", { listener: name, reason });
       return false;
     }
   }
@@ -166,16 +166,14 @@ export class CertificateWatch {
 }
 
 const pem = /-----BEGIN ([A-Z ]*)CERTIFICATE-----[^-]+-----END \1CERTIFICATE-----/g;
+const pemBeginning = /-----BEGIN [A-Z ]*CERTIFICATE-----/g;
 
 /**
  * Certificate and key are there and belong together, and so are those of clients' authorities; each
  * fault names the file. A chain is as good as the certificate in it that ends first.
  * @throws NODE_SECURITY_FILE_UNREADABLE.
  */
-export function checkedExpiryMs(
-  tls: Pick<Tls, "cert" | "key" | "clientCa">,
-  { cert, key, ca }: TlsMaterial,
-): number {
+export function checkedExpiryMs(tls: Tls, { cert, key, ca }: TlsMaterial): number {
   const chain = certificatesIn(tls.cert, cert);
   const privateKey = readable(tls.key, "it holds no private key in PEM", () =>
     createPrivateKey(key),
@@ -192,6 +190,9 @@ export function checkedExpiryMs(
 export function certificatesIn(path: string, text: string): readonly X509Certificate[] {
   const found = text.match(pem) ?? [];
   if (found.length === 0) throw unreadable(path, "it holds no certificate in PEM");
+  if (text.match(pemBeginning)?.length !== found.length) {
+    throw unreadable(path, "a certificate in it does not end; is somebody writing it?");
+  }
   return readable(path, "it holds a broken certificate", () =>
     found.map((one) => new X509Certificate(one)),
   );

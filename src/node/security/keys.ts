@@ -19,16 +19,20 @@ import { reasonOf, request } from "./http.ts";
 export interface TokenKeys {
   readonly current: JwtKeys | undefined;
   /**
-   * Reads them again; what comes of it holds once the result is called. A URL's keys rotate by
-   * themselves, and hold at once. @throws what reading and parsing throw; the old ones stay.
+   * Reads a file's again; what comes of it holds once the result is called.
+   * @throws what reading and parsing throw; the old ones stay.
    */
-  prepare(): Promise<() => void>;
+  prepare?(): Promise<() => void>;
+  /** Asks a URL anew. Its answer holds when it comes, and is waited for some seconds. */
+  fetch?(): Promise<void>;
   close(): void;
 }
 
 /** After a failure, and between two fetches for the sake of unknown keys. */
 const retryMs = 10_000;
 const fetchTimeoutMs = 10_000;
+/** The next reload waits for this one, and may withdraw something. */
+const reloadWaitMs = 2000;
 
 type Jwt = Settings["authentication"]["jwt"];
 
@@ -44,7 +48,7 @@ export async function openTokenKeys(jwt: Jwt, components: TokenKeysComponents): 
   await loadJwt();
   if (jwt.secret !== "") {
     const current = keysOfSecret(jwt.secret);
-    return { current, prepare: async () => nothing, close: nothing };
+    return { current, close: nothing };
   }
   if (jwt.jwksFile !== "") {
     const keys = new RotatingKeys();
@@ -107,9 +111,17 @@ class FetchedKeys implements TokenKeys {
     });
   }
 
-  async prepare(): Promise<() => void> {
-    await this.#fetch();
-    return nothing;
+  fetch(): Promise<void> {
+    return new Promise((resolve) => {
+      const cancel = this.#clock.schedule(reloadWaitMs, resolve);
+      void this.#fetchAnew().then(cancel).then(resolve);
+    });
+  }
+
+  /** One that is under way may bring the keys from before. It never rejects. */
+  async #fetchAnew(): Promise<void> {
+    await this.#fetching;
+    if (!this.#isClosed) await this.#fetch();
   }
 
   close(): void {

@@ -33,6 +33,7 @@ import {
 import type { MapShard } from "../../store/index.ts";
 import type { Settings } from "../config/keys.ts";
 import { algorithmsOf, chainOf } from "../config/security-rules.ts";
+import { nodeErrors } from "../errors.ts";
 import { CertificateWatch } from "./certificates.ts";
 import { loadDecoyKey } from "./decoy-key.ts";
 import { inSlices, readLines, readSecurityFile, warnWhenOpen } from "./files.ts";
@@ -90,6 +91,8 @@ export class Security {
   readonly #ruleAccess: RuleAccess | undefined;
   #tokenKeys: TokenKeys | undefined;
   #decoyKey: Buffer | undefined;
+  /** Of the one in force. */
+  #isRuleFileEmpty = true;
   #recheck: () => void = () => undefined;
   #refresh: () => void = () => undefined;
   /** The reload before: an older reading must not replace a newer one. It never rejects. */
@@ -180,7 +183,7 @@ export class Security {
     try {
       await this.certificates.look();
       this.certificates.demandGood();
-      const useKeys = await this.#tokenKeys?.prepare();
+      const useKeys = await this.#tokenKeys?.prepare?.();
       const useFiles = await this.#readFiles();
       useKeys?.();
       useFiles();
@@ -191,6 +194,8 @@ export class Security {
     this.#recheck();
     this.#refresh();
     await this.#warnOfOpenFiles();
+    // Last: no withdrawal in a file waits for an issuer.
+    await this.#tokenKeys?.fetch?.();
   }
 
   #useRules(): void {
@@ -229,13 +234,29 @@ export class Security {
     const users = this.#asks("password_file")
       ? await inSlices(passwordFileSlices(await readLines(authentication.passwordFile)))
       : undefined;
-    const rules = authorization.sources.includes("rule_file")
-      ? await inSlices(ruleFileSlices(await readLines(authorization.ruleFile)))
+    const useRuleFile = authorization.sources.includes("rule_file")
+      ? await this.#readRuleFile(authorization.ruleFile)
       : undefined;
     return () => {
       if (users !== undefined) this.#fileUsers.swap(users);
-      if (rules !== undefined) this.#ruleAccess?.setRules("rule_file", rules);
+      useRuleFile?.();
       this.#useRules();
+    };
+  }
+
+  /** Whoever writes it in place empties it first, and what no rule allows is dropped for good. */
+  async #readRuleFile(path: string): Promise<() => void> {
+    const text = await readLines(path);
+    const isEmpty = text === "";
+    if (isEmpty && !this.#isRuleFileEmpty) {
+      const reason =
+        "it is empty, as while it is being written; for no rules leave a comment in it";
+      throw nodeErrors.securityFileUnreadable({ path, reason });
+    }
+    const rules = await inSlices(ruleFileSlices(text));
+    return () => {
+      this.#ruleAccess?.setRules("rule_file", rules);
+      this.#isRuleFileEmpty = isEmpty;
     };
   }
 
@@ -247,7 +268,9 @@ export class Security {
       await warnWhenOpen(authentication.passwordFile, "secret", logger);
     }
     if (this.#asks("jwt") && jwksFile !== "") {
-      const isSecret = holdsSecretKeys(await readSecurityFile(jwksFile));
+      const isSecret = await readSecurityFile(jwksFile)
+        .then(holdsSecretKeys)
+        .catch(() => false); // it has changed since it was taken: the next reload says how
       await warnWhenOpen(jwksFile, isSecret ? "secret" : "public", logger);
     }
     if (authorization.sources.includes("rule_file")) {

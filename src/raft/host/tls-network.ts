@@ -30,12 +30,35 @@ export type PeerCertificates = {
 
 type Open = (connection: NamedConnection) => ConnectionHandlers;
 
-export function createTlsNetwork({ certificate, key, authority }: PeerCertificates): Network {
-  const pair = { cert: certificate, key, ca: authority, minVersion: "TLSv1.3" as const };
+export interface TlsNetwork extends Network {
+  /** For handshakes from now on; connections live on. @throws what TLS refuses; the old ones stay. */
+  renew(certificates: PeerCertificates): void;
+}
+
+export function createTlsNetwork(certificates: PeerCertificates): TlsNetwork {
+  let pair = pairOf(certificates);
+  const servers = new Set<tls.Server>();
   return {
-    listen: (address, accept, options = {}) => listen(pair, address, accept, options),
+    listen: async (address, accept, options = {}) => {
+      const server = createServer(pair, accept, options);
+      servers.add(server);
+      server.once("close", () => servers.delete(server));
+      return listen(server, address, options).catch((error: unknown) => {
+        servers.delete(server);
+        throw error;
+      });
+    },
     connect: (address, open) => connect(pair, address, open),
+    renew: (renewed) => {
+      tls.createSecureContext(pairOf(renewed));
+      pair = pairOf(renewed);
+      for (const server of servers) server.setSecureContext(pair);
+    },
   };
+}
+
+function pairOf({ certificate, key, authority }: PeerCertificates): Pair {
+  return { cert: certificate, key, ca: authority, minVersion: "TLSv1.3" };
 }
 
 type Pair = Pick<tls.SecureContextOptions, "cert" | "key" | "ca" | "minVersion">;
@@ -46,12 +69,7 @@ const handshakesMax = 256;
 /** Of one address, which may stand for all members. Each may compute for some 3 ms, all in one turn. */
 const handshakesPerAddressMax = 32;
 
-function listen(
-  pair: Pair,
-  address: ListenAddress,
-  accept: Open,
-  { refused }: ListenOptions,
-): Promise<Listener> {
+function createServer(pair: Pair, accept: Open, { refused }: ListenOptions): tls.Server {
   const rules = {
     requestCert: true,
     rejectUnauthorized: true,
@@ -65,6 +83,14 @@ function listen(
     refused?.(socket.remoteAddress ?? "", error.message);
     socket.destroy();
   });
+  return server;
+}
+
+function listen(
+  server: tls.Server,
+  address: ListenAddress,
+  { refused }: ListenOptions,
+): Promise<Listener> {
   return new Promise((resolve, reject) => {
     const details = { address: formatAddress(address) };
     server.once("error", (error: NodeJS.ErrnoException) => {

@@ -12,7 +12,7 @@ import { certificateAlarms, certificateCheck } from "../../../src/node/admin/cer
 import { readConfig, secretFilesOf } from "../../../src/node/config/config.ts";
 import { readAgain } from "../../../src/node/config/files.ts";
 import { createSettings } from "../../../src/node/index.ts";
-import { CertificateWatch } from "../../../src/node/security/certificates.ts";
+import { CertificateWatch, certificatesIn } from "../../../src/node/security/certificates.ts";
 import { readLines, warnWhenOpen } from "../../../src/node/security/files.ts";
 import { authority, renewed, server } from "../../support/certificates.ts";
 import { withTemporaryFolder } from "../../support/temporary-folder.ts";
@@ -210,3 +210,9 @@ test("a pipe where a file is read again is refused, and not waited for", () =>
     expect(readAgain.secret(path)).toEqual({ reason: expect.stringContaining("it is a pipe") });
     expect(readAgain.config("/dev/null").bytes).toHaveLength(0);
   }));
+
+test("a bundle that is cut within a certificate is refused", () => {
+  const bundle = authority + server.cert;
+  expect(certificatesIn("ca.pem", bundle)).toHaveLength(2);
+  expect(() => certificatesIn("ca.pem", bundle.slice(0, -100))).toThrow("does not end");
+});

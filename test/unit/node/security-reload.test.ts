@@ -4,18 +4,24 @@ import { generateKeyPairSync } from "node:crypto";
 import { once } from "node:events";
 import { promises } from "node:fs";
 import { rename, stat, writeFile } from "node:fs/promises";
-import { createServer } from "node:http";
+import { createServer, type ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import * as jose from "jose";
 import { expect, onTestFinished, test, vi } from "vitest";
 import { SeededRandom, SimClock, silentLogger } from "../../../src/base/index.ts";
-import { passwordFileSlices, ruleFileSlices, type Verdict } from "../../../src/broker/index.ts";
+import {
+  parsePasswordFile,
+  passwordFileSlices,
+  ruleFileSlices,
+  type Verdict,
+} from "../../../src/broker/index.ts";
 import { createSettings } from "../../../src/node/config/config.ts";
 import { inSlices } from "../../../src/node/security/files.ts";
 import { openSecurity } from "../../../src/node/security/security.ts";
 import type { MapShard } from "../../../src/store/index.ts";
 import { renewed, server } from "../../support/certificates.ts";
+import { collectGarbage } from "../../support/garbage.ts";
 import { loginRequest } from "../../support/login-request.ts";
 import { withTemporaryFolder } from "../../support/temporary-folder.ts";
 
@@ -284,3 +290,89 @@ test.each(["jwksFile", "jwksUrl"])(
     }),
   10_000,
 );
+
+const quiet = () => ({
+  clock: new SimClock(),
+  random: new SeededRandom(1),
+  logger: silentLogger,
+  meta,
+});
+
+test("who keeps the hash of a user does not keep the file that it stood in", () => {
+  const fileBytes = 2 * 1024 * 1024;
+  const line = `alice:$6$${"A".repeat(16)}$${"A".repeat(86)}==\n`;
+  const heapBytes = (): number => {
+    collectGarbage();
+    return process.memoryUsage().heapUsed;
+  };
+  const before = heapBytes();
+  const hashes = Array.from({ length: 20 }, (_, n) =>
+    parsePasswordFile(`${line}#${n}${"x".repeat(fileBytes)}\n`).get("alice"),
+  );
+  expect(heapBytes() - before).toBeLessThan(5 * fileBytes);
+  expect(new Set(hashes).size).toBe(1);
+});
+
+test("a rule file that was emptied to be written anew changes nothing; one with a comment does", () =>
+  withTemporaryFolder(async (folder) => {
+    const ruleFile = join(folder, "rules");
+    await writeFile(ruleFile, "");
+    const settings = createSettings({ authorization: { sources: ["rule_file"], ruleFile } });
+    const security = await openSecurity(settings, quiet());
+    const reload = (text: string) => writeFile(ruleFile, text).then(() => security.reload());
+    const mayRead = () => security.access.authorize("receive", { clientId: "c", user: "u" }, "a");
+    await reload("");
+    await reload("everyone\ntopic read a\n");
+    await expect(reload("")).rejects.toThrow("it is empty");
+    expect(mayRead()).toBe(true);
+    await reload("# nobody\n");
+    expect(mayRead()).toBe(false);
+    security.close();
+  }));
+
+test("a key file that changes under a reload does not make a refusal of what was taken", () =>
+  withTemporaryFolder(async (folder) => {
+    const jwksFile = join(folder, "keys");
+    await writeFile(jwksFile, await keySetOf(first));
+    const jwt = { jwksFile, algorithms: ["ES256"] };
+    const settings = createSettings({ authentication: { chain: ["jwt"], jwt } });
+    const security = await openSecurity(settings, quiet());
+    security.onChange(() => void unreadable(jwksFile, "ENOENT"));
+    await expect(security.reload()).resolves.toBeUndefined();
+    security.close();
+  }));
+
+test("a reload asks a slow issuer anew, and its files do not wait for the answer", () =>
+  withTemporaryFolder(async (folder) => {
+    const [before, after] = [await keySetOf(first), await keySetOf(second)];
+    const asked: ServerResponse[] = [];
+    const issuer = createServer((_, response) => asked.push(response));
+    onTestFinished(() => issuer.close().closeAllConnections());
+    await once(issuer.listen(0, "127.0.0.1"), "listening");
+    const request = (count: number) => vi.waitUntil(() => asked[count - 1], 5000);
+    const ruleFile = join(folder, "rules");
+    await writeFile(ruleFile, "everyone\ntopic read a\n");
+    const jwksUrl = `http://127.0.0.1:${(issuer.address() as AddressInfo).port}/`;
+    const settings = createSettings({
+      authentication: { chain: ["jwt"], jwt: { jwksUrl } },
+      authorization: { sources: ["rule_file"], ruleFile },
+    });
+    const components = quiet();
+    const opening = openSecurity(settings, components);
+    (await request(1)).end(before);
+    const security = await opening;
+    await components.clock.advance(5 * 60_000);
+    const slow = await request(2);
+    await writeFile(ruleFile, "everyone\ntopic read b\n");
+    const waits = vi.spyOn(components.clock, "schedule");
+    const reloaded = security.reload();
+    await vi.waitUntil(() => waits.mock.calls.length > 0, 5000);
+    expect(security.access.authorize("receive", { clientId: "c", user: "u" }, "a")).toBe(false);
+    await components.clock.advance(2000);
+    await reloaded;
+    const changed = new Promise<void>((resolve) => security.onChange(resolve));
+    slow.end(before);
+    (await request(3)).end(after);
+    await changed;
+    security.close();
+  }));
