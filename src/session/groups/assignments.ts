@@ -4,6 +4,7 @@
 // A record is written only for what outlives a checkpoint: QoS 1 that is acked at once has none. QoS 2
 // to a durable member has one before the member binds it. QoS 2 to a member without stored state has
 // none: the cursor is durably past it before it is sent, so that after a crash it reaches nobody else.
+// It gets one if it comes back unsent.
 
 import { SlimMap, SlimSet } from "../../base/index.ts";
 import type { TtvRef } from "../../store/index.ts";
@@ -177,6 +178,8 @@ export class Assignments {
         assignment.stored = false;
         continue;
       }
+      // A delete that failed would come behind this put.
+      this.#deletes.delete(assignment.number);
       assignment.stored = true;
       puts.push({ assignment, round, record: recordOf(assignment) });
     }
@@ -204,6 +207,14 @@ export class Assignments {
     for (const { assignment, round } of [...collected.puts, ...collected.passed]) {
       if (assignment.round === round) assignment.member?.assigned(assignment);
     }
+  }
+
+  /** The group is gone, with all records: nobody waits for a write any more. */
+  release(): void {
+    for (const assignment of [...this.#open.values()]) assignment.member?.assigned(assignment);
+    const waiting = [...this.#deletes.values()].flat();
+    this.#deletes.clear();
+    for (const then of waiting) then();
   }
 
   failed(collected: CollectedAssignments): void {

@@ -244,12 +244,6 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     this.#epoch = undefined;
   }
 
-  /** Members go on with what they took and no write has told of. REQUIRES: closed. */
-  release(): void {
-    for (const assignment of [...this.assignments.values()])
-      assignment.member?.assigned(assignment);
-  }
-
   /** The exact state at an orderly end. REQUIRES: closed, no member is connected. */
   async writeExact(): Promise<void> {
     const epoch = this.#epoch;
@@ -349,6 +343,8 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   }
 
   returned(assignment: Assignment): void {
+    // The cursor alone may have stood for it.
+    if (!assignment.stored) this.dealt(assignment);
     this.#host.returned(assignment);
   }
 

@@ -6,9 +6,10 @@
 // is dealt again first; at QoS 2 what was half delivered never is (4.8.2).
 //
 // A group whose last durable member has gone stays durable until its backlog is dealt, if somebody is
-// connected to take it; without anybody the backlog goes, as with UNSUBSCRIBE.
+// connected to take it; without anybody the backlog goes, as with UNSUBSCRIBE. What members still hold
+// then is kept in memory only: if it comes back it is dealt again, or counted as dropped.
 
-import { type CodedError, SlimMap } from "../../base/index.ts";
+import { type CodedError, SlimMap, SlimSet } from "../../base/index.ts";
 import type { DeliverableTtv, Positions, Ttv } from "../../store/index.ts";
 import type { GroupSummary, LiveTarget, Subscription } from "../api.ts";
 import type { SessionContext } from "../context.ts";
@@ -65,6 +66,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
   readonly #durableMembers = new Set<string>();
   /** Client id -> what may or may not be bound in its session. */
   readonly #unsure = new Map<string, Assignment[]>();
+  /** Unacked at QoS 1 when what was stored ended. It is kept meanwhile: they may come back. */
+  readonly #former = new SlimSet<Assignment>();
   #stored: GroupStore | undefined;
   /** The end of what was stored before. */
   #ending: Promise<void> = Promise.resolve();
@@ -103,7 +106,9 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
 
   /** Messages that wait in memory only. */
   get unstoredCount(): number {
-    return this.#returned.liveCount;
+    let count = this.#returned.liveCount;
+    for (const { member } of this.#former.values()) if (member === undefined) count++;
+    return count;
   }
 
   get isFillingUp(): boolean {
@@ -367,6 +372,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
 
   finished(assignment: Assignment): void {
     this.#returned.remove(assignment);
+    if (this.#former.delete(assignment)) this.ready();
   }
 
   returned(assignment: Assignment): void {
@@ -377,6 +383,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
 
   unsure(assignment: Assignment): void {
     const { member } = assignment;
+    if (this.#former.delete(assignment)) this.ready();
     if (member !== undefined) this.#doubt(member.clientId, assignment);
   }
 
@@ -419,8 +426,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
       if (!this.#dealReturned(next)) return this.#returned.putBack(next);
       if (next.assignment === undefined) this.#context.counters.memoryQueueTaken++;
     }
-    if (this.#returned.size > 0) return;
-    this.#stored?.wake();
+    if (this.#returned.size === 0) this.#stored?.wake();
     this.#endIfOver();
   }
 
@@ -447,15 +453,27 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
       if (mayBeDealt && !(store.isDrained && this.#returned.size === 0)) return;
       this.#end(store);
     }
-    if (this.#connected.size === 0 && this.#endingCount === 0) this.#events?.emptied(this);
+    if (this.#connected.size > 0) return;
+    this.#dropReturned();
+    if (this.#endingCount === 0 && this.#former.size === 0) this.#events?.emptied(this);
+  }
+
+  #dropReturned(): void {
+    this.#context.counters.groupMessagesDropped += this.#returned.clear();
+    for (const assignment of [...this.#former.values()]) {
+      if (assignment.member === undefined) this.#former.delete(assignment);
+    }
   }
 
   #end(store: GroupStore): void {
-    const { logger, counters } = this.#context;
+    const { logger } = this.#context;
     store.close();
     this.#stored = undefined;
     this.#passed = new Map(store.cursor);
-    counters.groupMessagesDropped += this.#returned.clear();
+    for (const assignment of store.assignments.values()) {
+      if (assignment.qos === 1) this.#former.add(assignment);
+    }
+    this.#dropReturned();
     this.#unsure.clear();
     this.#context.store.interest.remove(this.filter);
     this.#endingCount++;
@@ -466,7 +484,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
         logger.warn("session.group_not_removed", { group: this.clientId, error });
       })
       .then(() => {
-        store.release();
+        store.assignments.release();
         this.#endingCount--;
         this.#endIfOver();
       });

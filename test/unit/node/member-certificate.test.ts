@@ -4,7 +4,6 @@ import { join } from "node:path";
 import { expect, onTestFinished, test, vi } from "vitest";
 import {
   type Clock,
-  type Connection,
   nodeNetwork,
   SimClock,
   silentLogger,
@@ -78,8 +77,8 @@ test("a renewed certificate is shown from then on, by who dials and by who is di
   withTemporaryFolder(async (folder) => {
     const { network, watch, write } = await openNetwork(folder, "node2");
     const shown: unknown[] = [];
-    const open = (connection: Connection) => {
-      shown.push((connection as NamedConnection).peerNames);
+    const open = (connection: NamedConnection) => {
+      shown.push(connection.peerNames);
       onTestFinished(() => connection.destroy());
       return { onData: () => undefined, onDrain: () => undefined, onClose: () => undefined };
     };
