@@ -37,7 +37,7 @@ const plugins = isRun && isBuilt() ? [fromBuild] : [];
 // begins later and tries less. Each history drops a whole world, and threads that help to collect it
 // only compete for the cores.
 const v8Flags = [
-  "--interrupt-budget=400000",
+  "--invocation-count-for-turbofan=12000",
   "--max-inlined-bytecode-size=100",
   "--max-inlined-bytecode-size-cumulative=200",
   "--no-turbo-escape",
@@ -49,7 +49,7 @@ const v8Flags = [
   "--single-threaded-gc",
 ];
 // A later Node does not start with a flag that its V8 has dropped.
-const execArgv = process.versions.node.startsWith("20.") ? v8Flags : [];
+const execArgv = process.versions.node.startsWith("26.") ? v8Flags : [];
 
 // One project a suite; `npm test` runs the quick ones, .ci/run the rest. Files share the modules of
 // their worker, which the quick suites spent a third of their time on: nothing in src/ is global.
@@ -58,7 +58,6 @@ const project = (name: string, timeoutMs: number) => ({
   test: {
     name,
     isolate: false,
-    setupFiles: ["test/support/forget-mocks.ts"],
     include: [`test/${name}/**/*.test.ts`],
     exclude: [...defaultExclude, ...(isLong ? [] : longOnly)],
     testTimeout: timeoutMs * longFactor,

@@ -91,7 +91,7 @@ async function prepare(broker, series, n) {
 
 async function warmUp(broker, series) {
   const [n] = series.points;
-  for (const untilMs = performance.now() + warmMs; performance.now() < untilMs; ) {
+  for (const untilMs = performance.now() + warmMs; performance.now() < untilMs;) {
     for (const { args, same } of series.costs(n)) {
       await run(broker, args, same ? await prepare(broker, series, n) : nextName());
     }

@@ -3,7 +3,7 @@
 # Data lives in the volume /data; nothing else in the container is written.
 
 # With the packages of development: compose.cluster.yaml runs its load in this stage.
-FROM node:20.20.2-bookworm-slim AS tools
+FROM node:26.15.1-bookworm-slim AS tools
 WORKDIR /build
 COPY package.json package-lock.json ./
 RUN npm ci --no-audit --no-fund
@@ -14,7 +14,7 @@ FROM tools AS build
 COPY src ./src
 RUN npm run build && npm prune --omit=dev --no-audit --no-fund
 
-FROM node:20.20.2-bookworm-slim
+FROM node:26.15.1-bookworm-slim
 ENV NODE_ENV=production
 RUN groupadd --system --gid 10001 flagstone \
     && useradd --system --uid 10001 --gid flagstone --home-dir /nonexistent --no-create-home flagstone \

@@ -1,5 +1,5 @@
 // `npm run bench -- NAME`: the same set-up, then bench/NAME.mjs or bench/NAME.ts, which print one
-// JSON line per scenario. TypeScript benches run through vite's module runner, as tests do.
+// JSON line per scenario.
 
 import { existsSync, readdirSync } from "node:fs";
 import { join } from "node:path";
@@ -12,12 +12,9 @@ const names = readdirSync(folder)
   .filter((file) => /\.(mjs|ts)$/.test(file))
   .map((file) => file.replace(/\.(mjs|ts)$/, ""));
 
-const script = join(folder, `${name}.mjs`);
-const source = join(folder, `${name}.ts`);
-if (name !== undefined && existsSync(script)) {
+const script = [`${name}.mjs`, `${name}.ts`].map((file) => join(folder, file)).find(existsSync);
+if (script !== undefined) {
   become([script, ...rest]);
-} else if (name !== undefined && existsSync(source)) {
-  become([join(root, "scripts/run-ts.mjs"), source, ...rest]);
 } else {
   console.error(`give the name of a bench: ${names.join(", ") || "there is none yet"}`);
   process.exit(2);

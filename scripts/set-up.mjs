@@ -20,7 +20,7 @@ import { fileURLToPath } from "node:url";
 
 export const root = dirname(dirname(fileURLToPath(import.meta.url)));
 
-const nodeMin = [20, 19];
+const nodeMin = 26;
 const installStamp = join(root, "node_modules", ".flagstone-lock");
 const buildStamp = join(root, "dist", ".built");
 
@@ -33,11 +33,8 @@ export function setUp() {
 }
 
 function checkNode() {
-  const [major, minor] = process.versions.node.split(".").map(Number);
-  if (major > nodeMin[0] || (major === nodeMin[0] && minor >= nodeMin[1])) return;
-  console.error(
-    `Flagstone needs Node.js ${nodeMin.join(".")} or newer; this is ${process.version}.`,
-  );
+  if (Number.parseInt(process.versions.node, 10) >= nodeMin) return;
+  console.error(`Flagstone needs Node.js ${nodeMin} or newer; this is ${process.version}.`);
   process.exit(4);
 }
 
@@ -83,10 +80,6 @@ function checkLinked() {
 function install() {
   if (isLinked()) throw new Error("node_modules is a link: refusing to install through it");
   console.error("flagstone: installing packages from package-lock.json (npm ci)");
-  console.error(
-    "flagstone: a note that install scripts of classic-level are not allowed is harmless:",
-  );
-  console.error("flagstone: its prebuilt binary loads all the same");
   run("npm", ["ci", "--no-audit", "--no-fund"]);
   writeFileSync(installStamp, readFileSync(join(root, "package-lock.json"), "utf8"));
 }

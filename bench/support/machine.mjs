@@ -59,7 +59,7 @@ export async function settle(withinMs = 5000) {
 
 /** Waits until a process has done what a run has left it to do, or long enough. */
 export async function rested(pid, withinMs = 3000) {
-  for (const until = performance.now() + withinMs; performance.now() < until; ) {
+  for (const until = performance.now() + withinMs; performance.now() < until;) {
     const before = ticksOf(pid);
     await new Promise((resolve) => {
       setTimeout(resolve, 150);

@@ -64,7 +64,7 @@ class Device {
   }
 
   #read(bytes) {
-    for (let at = 0; at < bytes.length; ) {
+    for (let at = 0; at < bytes.length;) {
       const message = this.#message;
       if (message === undefined) {
         this.#readHead(bytes[at++]);

@@ -6,6 +6,7 @@
 
 import type { Context } from "hono";
 import { HonoBase } from "hono/hono-base";
+import { routePath } from "hono/route";
 import { TrieRouter } from "hono/router/trie-router";
 import {
   type Clock,
@@ -308,7 +309,7 @@ class Api {
     if (problem.kind === "internal") {
       logger.error("admin.request_failed", {
         method: context.req.method,
-        route: context.req.routePath,
+        route: routePath(context),
         error: toError(error),
       });
     }
@@ -332,7 +333,7 @@ class Api {
   #callerOfAll(context: Ask, needs: Role, what: string): Caller {
     const caller = this.#caller(context);
     checkRole(caller, needs, what);
-    checkNoUser(caller, context.req.routePath);
+    checkNoUser(caller, routePath(context));
     return caller;
   }
 

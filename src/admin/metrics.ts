@@ -1,12 +1,12 @@
 // `/metrics` for Prometheus: every counter of every room under one rule for names, those that say why
 // something was refused or ended as one family with a bounded label, gauges and histograms beside
-// them. The one home of prom-client, which writes the text; the numbers stay plain.
+// them. The one home of Prometheus' client, which writes the text; the numbers stay plain.
 //
 // Invariants: every counter is there exactly once; no label comes from outside (no client ids, topics
 // or addresses); names carry their unit.
 
 import { createRequire } from "node:module";
-import type * as Prom from "prom-client";
+import type * as Prom from "@prometheus-io/client";
 import { type Histogram, helpOf } from "../base/index.ts";
 
 export type Sample = { readonly labels?: Readonly<Record<string, string>>; readonly value: number };
@@ -196,13 +196,13 @@ const require = createRequire(import.meta.url);
 /** The text of one scrape. */
 export function metricsText(families: readonly Family[]): Promise<string> {
   // Not the whole package: to load that would hold up every client for some 50 ms.
-  const Registry: typeof Prom.Registry = require("prom-client/lib/registry");
+  const Registry: typeof Prom.Registry = require("@prometheus-io/client/lib/registry");
   const registry = new Registry();
   for (const family of families) registry.registerMetric(metricOf(family) as never);
   return registry.metrics();
 }
 
-/** What prom-client asks of a metric; its own classes would count a second time. */
+/** What the client asks of a metric; its own classes would count a second time. */
 function metricOf({ name, type, help, samples }: Family) {
   const get = async () => {
     const values = samples().map(({ labels = {}, value }) => {

@@ -88,7 +88,7 @@ export async function* countSubscriptions(parts: Walked, clock: Clock, query: Qu
   const prefix = query.clientIdPrefix ?? "";
   const wanted = new Wanted(query);
   let [rows, found] = [0, 0];
-  for (let after = ""; ; ) {
+  for (let after = ""; ;) {
     const { ids, known, hasMore } = await clientsBehind(
       parts,
       { prefix, after },

@@ -14,13 +14,7 @@
  * - `internal`: a fault of Flagstone itself.
  */
 export type ErrorKind =
-  | "retry"
-  | "conflict"
-  | "invalid"
-  | "closed"
-  | "limit"
-  | "corrupt"
-  | "internal";
+  "retry" | "conflict" | "invalid" | "closed" | "limit" | "corrupt" | "internal";
 
 export type ErrorDetails = Readonly<Record<string, unknown>>;
 

@@ -109,8 +109,7 @@ export interface ConnectionHandlers {
 }
 
 export type ListenAddress =
-  | { readonly host: string; readonly port: number }
-  | { readonly path: string };
+  { readonly host: string; readonly port: number } | { readonly path: string };
 
 /** PEM texts. */
 export type TlsMaterial = {

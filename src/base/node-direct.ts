@@ -89,9 +89,7 @@ export class DirectWriter implements DirectState {
   }
 }
 
-type Resizable = new (sizeBytes: number, options: { maxByteLength: number }) => ArrayBuffer;
-
 /** Direct writes need aligned memory, and V8 maps a buffer that may be resized page by page. */
 function allocatePages(sizeBytes: number): Uint8Array {
-  return new Uint8Array(new (ArrayBuffer as Resizable)(sizeBytes, { maxByteLength: sizeBytes }));
+  return new Uint8Array(new ArrayBuffer(sizeBytes, { maxByteLength: sizeBytes }));
 }

@@ -19,9 +19,7 @@ export type ProxyHeader = {
 };
 
 export type ProxyParse =
-  | ProxyHeader
-  | { readonly kind: "more" }
-  | { readonly kind: "invalid"; readonly why: string };
+  ProxyHeader | { readonly kind: "more" } | { readonly kind: "invalid"; readonly why: string };
 
 const signature1 = Buffer.from("PROXY ");
 const signature2 = Buffer.from("\r\n\r\n\0\r\nQUIT\n", "latin1");

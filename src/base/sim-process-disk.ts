@@ -21,13 +21,7 @@ import type { SimFile, SyncTicket } from "./sim-file.ts";
 import { type SimNames, type SimNode, simError } from "./sim-names.ts";
 
 export type SimDiskOperation =
-  | "open"
-  | "read"
-  | "write"
-  | "fdatasync"
-  | "truncate"
-  | "names"
-  | "syncDir";
+  "open" | "read" | "write" | "fdatasync" | "truncate" | "names" | "syncDir";
 
 export const simDiskCounterHelp = {
   writes: "Writes completed",

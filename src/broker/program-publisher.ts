@@ -92,7 +92,7 @@ export class ProgramPublisher implements PublishOwner {
       this.#whenIdle = resolve;
     });
     const left = (): number => this.#line.size + this.#taken.size;
-    for (let before = Number.POSITIVE_INFINITY; left() > 0 && left() < before; ) {
+    for (let before = Number.POSITIVE_INFINITY; left() > 0 && left() < before;) {
       before = left();
       await settlesWithin(clock, settings.lingerMs, idle);
     }

@@ -12,15 +12,7 @@ import type { Message, PublishPlan } from "./publish-plan.ts";
  * not.
  */
 export type StepState =
-  | "open"
-  | "held"
-  | "deciding"
-  | "behind"
-  | "writing"
-  | "done"
-  | "failed"
-  | "refused"
-  | "dropped";
+  "open" | "held" | "deciding" | "behind" | "writing" | "done" | "failed" | "refused" | "dropped";
 
 /** PUBRELs that follow each other in one read, as many as the store takes as one. */
 export class Release {

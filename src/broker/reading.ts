@@ -345,7 +345,7 @@ export class Reading
     if (publishes.length > 0) this.#sifted = unread.push(publishes);
     if (rest.length > 0) unread.push(rest);
     // Also beyond a break: they have no place to wait in.
-    for (let at = 0; at < acks.length; ) at += this.#owner.read(acks.subarray(at));
+    for (let at = 0; at < acks.length;) at += this.#owner.read(acks.subarray(at));
   }
 
   #readPortion(bytes: Buffer): number {

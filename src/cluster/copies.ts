@@ -185,7 +185,7 @@ export class Copies {
     held.cancelDrop = this.#parts.clock.schedule(heldMs, () => void this.#held.delete(asker));
     const all = await held.rows;
     const rows: CopyRow[] = [];
-    for (let sizeBytes = 0; sizeBytes < pageBytesMax; ) {
+    for (let sizeBytes = 0; sizeBytes < pageBytesMax;) {
       const row = all[from + rows.length];
       if (row === undefined) return { kind: "rows", rows, isEnd: true };
       rows.push(row);

@@ -387,7 +387,7 @@ class ClassicKv implements Kv {
   // LevelDB's one thread.
   async compact(): Promise<void> {
     await this.flush();
-    for (let from: Buffer | undefined = emptyKey; from !== undefined; ) {
+    for (let from: Buffer | undefined = emptyKey; from !== undefined;) {
       const next: Buffer | undefined = await this.#endOfStretch(from);
       await this.#renew([from, next ?? lastKey]);
       await this.#compactRange(from, next ?? lastKey);
@@ -403,7 +403,7 @@ class ClassicKv implements Kv {
   async #endOfStretch(from: Buffer): Promise<Buffer | undefined> {
     const cursor = this.cursor({ gte: from });
     try {
-      for (let seenBytes = 0; ; ) {
+      for (let seenBytes = 0; ;) {
         const rows = await cursor.next(stretchPageRows);
         const last = rows.at(-1);
         if (last === undefined) return undefined;

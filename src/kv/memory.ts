@@ -113,7 +113,7 @@ export class MemoryDriver implements KvDriver {
     const effect = (): number => {
       const view = this.#stores.get(path)?.visible.snapshot();
       let sizeBytes = 0;
-      for (let place = view?.first; view !== undefined && place !== undefined; ) {
+      for (let place = view?.first; view !== undefined && place !== undefined;) {
         const entry = view.at(place);
         if (entry === undefined) break;
         sizeBytes += entry[0].length + entry[1].length;
@@ -222,7 +222,7 @@ export class MemoryDriver implements KvDriver {
   peek(path: string): Array<readonly [key: Buffer, value: Buffer]> {
     const view = this.#stores.get(path)?.visible.snapshot();
     const found: Array<readonly [Buffer, Buffer]> = [];
-    for (let place = view?.first; view !== undefined && place !== undefined; ) {
+    for (let place = view?.first; view !== undefined && place !== undefined;) {
       const entry = view.at(place);
       if (entry === undefined) break;
       found.push(entry);

@@ -64,7 +64,7 @@ export class NewestMark {
   }
 
   async #write(): Promise<void> {
-    for (let order = 0; order !== this.#order; ) {
+    for (let order = 0; order !== this.#order;) {
       order = this.#order;
       const writer = new ByteWriter(sizeBytes).u64(order);
       writer.u32(crc32(writer.finish()));

@@ -149,7 +149,7 @@ export class LineWriter {
   }
 
   async #writeAll(bytes: Buffer): Promise<boolean> {
-    for (let at = 0; at < bytes.length; ) {
+    for (let at = 0; at < bytes.length;) {
       try {
         at += (await writeSome(this.#fd, bytes, at)).bytesWritten;
       } catch (error) {

@@ -45,7 +45,7 @@ export async function* pagesOf(
   shard: Pick<MapShard, "list">,
   prefix: string,
 ): AsyncGenerator<{ entries: MapEntry[]; sizeBytes: number; isLast: boolean }> {
-  for (let next: { afterKey?: string; countMax: number } = { countMax: pageCountFirst }; ; ) {
+  for (let next: { afterKey?: string; countMax: number } = { countMax: pageCountFirst }; ;) {
     const page = { ...pageBounds, ...next };
     const entries = await shard.list(prefix, page);
     const last = isFullPage(entries, page) ? entries.at(-1) : undefined;

@@ -4,11 +4,7 @@ import { createCounters } from "../base/index.ts";
 
 /** `hash_*`: by publisher or topic, as long as members stay the same and have room. */
 export type SharedStrategy =
-  | "round_robin"
-  | "least_inflight"
-  | "sticky"
-  | "hash_client"
-  | "hash_topic";
+  "round_robin" | "least_inflight" | "sticky" | "hash_client" | "hash_topic";
 
 export type SessionSettings = {
   /** Messages at QoS 1 and 2 under way to one client; the client's Receive Maximum lowers it. */

@@ -103,7 +103,7 @@ export async function readStoredSession(
   const keys = sessionKeys(clientId);
   // Most clients have none: one key, which is remembered as absent, costs far less than a listing.
   if ((await shard.get(keys.claim)) === undefined) return undefined;
-  for (let knownUs = shard.appliedUs; ; ) {
+  for (let knownUs = shard.appliedUs; ;) {
     const [entries, subEntries] = await listRows(shard, keys);
     const stored = sessionIn(keys, entries, subEntries);
     if (stored === undefined || (stored.closed === undefined && !stored.ids?.exact)) return stored;

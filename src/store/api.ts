@@ -154,8 +154,7 @@ export type WriterStamp = {
  *   and what was written then is durable.
  */
 export type AppendOutcome =
-  | { readonly kind: "stored"; readonly timeUs: number }
-  | { readonly kind: "repeat" };
+  { readonly kind: "stored"; readonly timeUs: number } | { readonly kind: "repeat" };
 
 export type AppendDone = (
   error: CodedError | undefined,

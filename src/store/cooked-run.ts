@@ -59,7 +59,7 @@ export type CookRunParts = {
 /** Cooks all of it, in as many items as it takes. REQUIRES: its ids are new, if it has any. */
 export function cookRun(shard: Shard, parts: CookRunParts): void {
   const places = new Array<Place | undefined>(parts.run.topics.length).fill(undefined);
-  for (let from = 0; from < places.length; ) {
+  for (let from = 0; from < places.length;) {
     const item = new CookedRun(parts, places, from);
     const refusal = shard.refusal ?? shard.sizeError(item.sizeBytes);
     if (refusal === undefined) {
@@ -327,7 +327,7 @@ export function cutRun(run: AppendRun): RunPiece[] {
   const { publisher, form, qos, bytes } = run;
   assert(run.expiry === undefined, "a piece has no place for expiries");
   const pieces: RunPiece[] = [];
-  for (let from = 0; from < run.topics.length; ) {
+  for (let from = 0; from < run.topics.length;) {
     const { to, bytesMax } = measure(run, from, itemBytesMax);
     if (to - from === run.topics.length) return [{ from, run, bytesMax }];
     const [topics, starts] = [run.topics.slice(from, to), run.starts.slice(from, to + 1)];

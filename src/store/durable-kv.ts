@@ -356,7 +356,7 @@ export class DurableKv {
       // The store is broken already; that closing it fails too changes nothing.
       logger.debug("store.slab_close_failed", { reason: toError(error).message });
     });
-    for (let delayMs = firstDelayMs; this.#closing === undefined; ) {
+    for (let delayMs = firstDelayMs; this.#closing === undefined;) {
       await this.#pause(delayMs);
       if (this.#closing !== undefined) return;
       try {

@@ -109,7 +109,7 @@ export class EvidenceRows {
     const found: OwnerRows = { ids: new Map(), claimUs: bare?.claimUs ?? 0 };
     if (bare !== undefined || this.isBlank(owner)) return found;
     const { ids } = found;
-    for (let count = -1; count !== this.#committedCount; ) {
+    for (let count = -1; count !== this.#committedCount;) {
       count = this.#committedCount;
       ids.clear();
       found.claimUs = 0;
@@ -136,7 +136,7 @@ export class EvidenceRows {
   /** All ids that are taken and not released. */
   async unreleased(): Promise<TakenId[]> {
     const names = new Set<string>();
-    for (let count = -1; count !== this.#committedCount; ) {
+    for (let count = -1; count !== this.#committedCount;) {
       count = this.#committedCount;
       names.clear();
       await this.#store.scan(allRows, (key) => names.add(key.toString("latin1")));

@@ -85,7 +85,7 @@ async function explainStream(
 ): Promise<ExplainedStream> {
   let blocks = 0;
   let blocksToRead = 0;
-  for (let afterUs = Math.max(sinceUs, slab.afterUs); budget.rows > 0; ) {
+  for (let afterUs = Math.max(sinceUs, slab.afterUs); budget.rows > 0;) {
     const rows = await slab.rows(stream, afterUs, Math.min(pageRows, budget.rows));
     if (rows.length === 0) break;
     budget.rows -= rows.length;

@@ -49,7 +49,7 @@ export async function hashLogShard(log: LogShard, isMoot?: () => boolean): Promi
 
 export async function hashMapShard(map: MapShard, isMoot?: () => boolean): Promise<string> {
   const hash = createHash("sha256");
-  for (let afterKey: string | undefined; ; ) {
+  for (let afterKey: string | undefined; ;) {
     const from = afterKey === undefined ? {} : { afterKey };
     const page = await map.list("", { ...pageBounds, ...from });
     if (isMoot?.()) return "";

@@ -124,7 +124,7 @@ export function applyAll(
   count: number,
 ): void {
   const lastUs = firstUs + count - 1;
-  for (let timeUs = applyRead(machine, kind, firstUs, body, count); timeUs < lastUs; ) {
+  for (let timeUs = applyRead(machine, kind, firstUs, body, count); timeUs < lastUs;) {
     machine.dispatch(timeUs);
     timeUs = applyRead(machine, body.u8(), timeUs + body.varint(), body, lastUs - timeUs);
   }

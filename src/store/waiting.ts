@@ -111,7 +111,7 @@ async function oldestIn(
   { wanted, nowUs, budget }: { wanted: readonly Wanted[]; nowUs: number; budget: Budget },
 ): Promise<Found | undefined> {
   const startUs = wanted.reduce((us, each) => Math.min(us, each.afterUs), Number.POSITIVE_INFINITY);
-  for (let afterUs = startUs; ; ) {
+  for (let afterUs = startUs; ;) {
     const next = await slab.next(stream, afterUs);
     if (next === undefined) return undefined;
     if (budget.blocks <= 0) return { fromUs: afterUs, isExact: false };

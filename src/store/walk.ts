@@ -20,7 +20,7 @@ export async function* walkSlab(slab: LogSlab, read = readNow): AsyncGenerator<W
   const endWalk = slab.beginWalk();
   try {
     for (const stream of [...slab.lts.streams].sort((a, b) => a - b)) {
-      for (let afterUs = slab.afterUs; ; ) {
+      for (let afterUs = slab.afterUs; ;) {
         const found = await slab.next(stream, afterUs);
         if (found === undefined) break;
         const batch = found.kind === "memory" ? found.batch : await read(slab, found.row);

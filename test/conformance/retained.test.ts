@@ -114,7 +114,7 @@ test.each([true, false])(
     }
     const got: Record<string, string[]> = { [passing!]: [], [newer!]: [] };
     const isOver = () => got[passing!]!.length === 2 && got[newer!]!.includes("live 0");
-    for (let id = first.messageId!; !isOver(); ) {
+    for (let id = first.messageId!; !isOver();) {
       client.send(puback(id));
       const { topic, payload, retain: flag, messageId } = await client.expect("publish");
       got[topic]!.push(`${payload} ${Number(flag)}`);

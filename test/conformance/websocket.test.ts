@@ -27,7 +27,7 @@ class WebSocketClient {
 
   constructor(socket: Socket) {
     this.socket = socket;
-    socket.on("data", (data) => this.#take(data));
+    socket.on("data", (data: Buffer) => this.#take(data));
     socket.on("error", () => undefined);
     socket.on("close", () => {
       this.isClosed = true;

@@ -204,7 +204,7 @@ test("attw resolves the types of every face, in ESM, in CommonJS and for bundler
   const { stdout } = await execute(bin("attw"), [...args, ...options], { cwd: root });
   const { analysis, problems = {} } = JSON.parse(stdout) as TypesReport;
   expect(Object.keys(analysis.entrypoints).sort()).toEqual(Object.keys(manifest.exports).sort());
-  // CommonJS gets the ES modules themselves: Node 20.19 can require them, as a test below does. The
+  // CommonJS gets the ES modules themselves: Node can require them, as a test below does. The
   // resolution of Node before 12.7 knows no exports.
   const others = Object.values(problems)
     .flat()
@@ -220,7 +220,7 @@ test("a program in TypeScript can embed a node, and its types hold", async () =>
   await symlink(join(root, "node_modules/@types/node"), types);
   await writeFile(join(folder, "program.ts"), program);
   const compiler = join(root, "node_modules/typescript/bin/tsc");
-  const options = ["--module", "nodenext", "--target", "es2023", "--strict", "--types", "node"];
+  const options = ["--module", "nodenext", "--target", "esnext", "--strict", "--types", "node"];
   await execute(process.execPath, [compiler, ...options, "program.ts"], { cwd: folder });
   const { stdout } = await execute(process.execPath, ["program.js"], { cwd: folder });
   expect(JSON.parse(stdout)).toEqual({ packet: "c000", shards: 4, raft: "function" });

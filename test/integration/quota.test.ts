@@ -74,7 +74,7 @@ test(`R94: ${passage.throughMib} MiB go through a quota of ${passage.quotaMib} M
   const publisher = await client("publisher", 5, true);
   const total = (passage.throughMib * mib) / passage.payloadBytes;
   let highest = 0;
-  for (let sent = 0; sent < total; ) {
+  for (let sent = 0; sent < total;) {
     const batch = Array.from({ length: 32 }, (_, n) => {
       // Quotas count physical bytes: what LevelDB can compress would pass as a twentieth.
       const payload = randomBytes(passage.payloadBytes);

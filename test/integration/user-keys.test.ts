@@ -23,7 +23,7 @@ type Page = {
 /** One message a page: what is hidden is in no page, and in no cursor. */
 async function topicsOf(read: (query: { limit: number; after?: string }) => Promise<Page>) {
   const topics: string[] = [];
-  for (let after: string | undefined, isFirst = true; isFirst || after !== undefined; ) {
+  for (let after: string | undefined, isFirst = true; isFirst || after !== undefined;) {
     const page = await read({ limit: 1, ...(after !== undefined && { after }) });
     expect(JSON.stringify(page)).not.toContain("safe");
     topics.push(...page.items.map(({ topic }) => topic));

@@ -1,7 +1,7 @@
 // Anything at all as parameters, query and body of each operation of the HTTP API: what comes back is an
 // answer or a coded refusal, never a fault of ours, and short.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { beforeAll, expect, test } from "vitest";
 import { contract, operationNames, operations } from "../../src/admin/contract.ts";
 import { type AdminWorld, adminWorld } from "../support/admin-world.ts";

@@ -1,7 +1,7 @@
 // A backlog read in runs gives what the same backlog gives message by message: sessions of all kinds
 // that were away come back, take it in pieces, go without a word and come back again.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test, vi } from "vitest";
 import { parseRuleFile } from "../../src/broker/acl/rule-file.ts";
 import { RuleAccess } from "../../src/broker/index.ts";

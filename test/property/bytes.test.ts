@@ -1,4 +1,4 @@
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { ByteReader, ByteSource, ByteWriter, isCodedError, viewOf } from "../../src/base/index.ts";
 import { amount } from "../support/amount.ts";

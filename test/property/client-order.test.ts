@@ -1,4 +1,4 @@
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { Slices } from "../../src/base/index.ts";
 import { ClientOrder, changesAtOnceMax } from "../../src/session/inspect/client-order.ts";

@@ -1,4 +1,4 @@
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { packState, viewState } from "../../src/session/inspect/closed-state.ts";
 import { amount } from "../support/amount.ts";

@@ -1,7 +1,7 @@
 // Options of databases, which are nested, named by the user and come from file, environment and flags:
 // whatever they hold is taken as a whole or refused with what and where, and never a fault of ours.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { isCodedError } from "../../src/base/index.ts";
 import { type Config, type ConfigSources, readConfig } from "../../src/node/config/config.ts";

@@ -1,4 +1,4 @@
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { type ReadRecord, RecentWrites, type WriteRecord } from "../../src/store/core/conflicts.ts";
 import { matches, parseTopicFilter, splitTopic, type TopicFilter } from "../../src/topic/index.ts";

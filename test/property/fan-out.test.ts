@@ -1,6 +1,6 @@
 // However broadcasts are gathered, a receiver gets the frames that were published, in their order.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { SimClock } from "../../src/base/index.ts";
 import { createBrokerCounters } from "../../src/broker/counters.ts";

@@ -1,7 +1,7 @@
 // The fast path gives what the path of each packet gives: one broker that takes runs, one that looks
 // at every packet by itself, and the same random traffic for both.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test, vi } from "vitest";
 import type { Hooks } from "../../src/broker/index.ts";
 import { Rounds } from "../../src/broker/rounds.ts";
@@ -215,14 +215,14 @@ test("random traffic is answered and delivered alike, in runs and one by one", {
 test("so it is where any PUBLISH may be left unread at first, and any run be cut", {
   timeout: 60_000,
 }, async () => {
-  const counts = fc.infiniteStream(fc.noBias(fc.nat(3)));
+  const counts = fc.iterator(fc.noBias(fc.nat(3)));
   await fc.assert(
     fc.asyncProperty(traffic, manners, counts, async (steps, manner, admitted) => {
       const whole = await play(steps, manner);
       const { prototype } = Rounds;
-      vi.spyOn(prototype, "admit").mockImplementation(() => admitted.next().value > 1);
+      vi.spyOn(prototype, "admit").mockImplementation(() => admitted.next().value! > 1);
       vi.spyOn(prototype, "admitRun").mockImplementation((_, { count }) =>
-        Math.min(count, admitted.next().value),
+        Math.min(count, admitted.next().value!),
       );
       vi.spyOn(prototype, "wait").mockImplementation((client) =>
         queueMicrotask(() => client.takeShare()),

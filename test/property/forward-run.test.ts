@@ -1,6 +1,6 @@
 // A run, forwarded, is its frames forwarded one by one.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { RunForward } from "../../src/mqtt/codec/forward-run.ts";
 import {

@@ -1,7 +1,7 @@
 // The rows of a session's in-flight records against a plain model, under writes that fail or are cut
 // off anywhere, and resumes from whatever is stored.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import {
   entriesOf,

@@ -1,6 +1,6 @@
 // Two slabs of one history, cut as each replica liked, and what is made of them.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import type { KvEntry } from "../../src/kv/index.ts";
 import { pagesOf, putRows, type SlabPages } from "../../src/store/copies/copy-source.ts";
@@ -109,7 +109,7 @@ async function joined(join: SlabJoin) {
       for (let at = 0; at < block.count; at++) times.push(Number(block.frame(at).toString()));
     }
     const listed: BlockRow[] = [];
-    for (let afterUs = 0; ; ) {
+    for (let afterUs = 0; ;) {
       const window = await firstWindowAfter(index, afterUs);
       if (window === undefined) return { rows, times, listed };
       for (const row of window.rows) expect(row.firstTimeUs).toBeGreaterThan(afterUs);

@@ -34,7 +34,7 @@ async function make(name: string, seed: number, logEntries: number): Promise<Mad
   const random = new SeededRandom(seed);
   const entries = new Map<string, string>();
   const write = async (kv: Kv, count: number): Promise<void> => {
-    for (let left = count; left > 0; ) {
+    for (let left = count; left > 0;) {
       const batch = kv.batch();
       for (let at = Math.min(left, random.between(1, 20)); at > 0; at--, left--) {
         const key = `key-${random.below(700)}`;

@@ -1,4 +1,4 @@
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { type LtsSettings, ltsSettingsDefault } from "../../src/store/core/lts.ts";
 import { createLts, inheritLts, loadLts } from "../../src/store/core/lts-start.ts";

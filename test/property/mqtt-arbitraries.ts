@@ -1,7 +1,7 @@
 // Random legal packets of both senders and versions. User property names are unique, because
 // mqtt-packet cannot keep repeats; repeats and their order have unit tests.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type {
   ConnackPacket,
   MqttVersion,

@@ -2,8 +2,8 @@
 // (it loses the order of user properties, and keeps one name once: names are unique here, and
 // compared as sets).
 
-import fc from "fast-check";
-import mqttPacket from "mqtt-packet";
+import * as fc from "fast-check";
+import * as mqttPacket from "mqtt-packet";
 import { describe, expect, test } from "vitest";
 import { CodedError } from "../../src/base/index.ts";
 import {

@@ -1,6 +1,6 @@
 // The server connection under any chunking and any order of commits.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { describe, expect, test } from "vitest";
 import { encodePacket, type Packet } from "../../src/mqtt/index.ts";
 import { amount } from "../support/amount.ts";
@@ -51,7 +51,7 @@ describe("the server connection", () => {
       maxLength: 60,
     });
     fc.assert(
-      fc.property(arrivals, fc.infiniteStream(fc.nat()), (kinds, picks) => {
+      fc.property(arrivals, fc.iterator(fc.nat()), (kinds, picks) => {
         const talk = new Conversation().say(connect5);
         talk.heardHex();
         const expected: string[] = [];
@@ -64,7 +64,7 @@ describe("the server connection", () => {
         const open = [...talk.tokens];
         const heard: string[] = [];
         while (open.length > 0) {
-          const [token] = open.splice(picks.next().value % open.length, 1);
+          const [token] = open.splice(picks.next().value! % open.length, 1);
           talk.connection.completeAck(token!);
           heard.push(...talk.heardShort());
         }

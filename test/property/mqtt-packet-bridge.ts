@@ -1,7 +1,7 @@
 // Packets of ours in the shape of mqtt-packet and back, for differential tests. User properties
 // come back sorted by name, since mqtt-packet keeps them in an object.
 
-import type mqttPacket from "mqtt-packet";
+import type * as mqttPacket from "mqtt-packet";
 import type { MqttVersion, Packet, Properties, UserProperty } from "../../src/mqtt/index.ts";
 
 type Loose = Record<string, unknown>;

@@ -1,6 +1,6 @@
 // Packed columns and names beside Maps.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { ListColumn, NameTable, noRow, SeededRandom, TextColumn } from "../../src/base/index.ts";
 import { amount } from "../support/amount.ts";

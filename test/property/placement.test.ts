@@ -1,6 +1,6 @@
 // Placement of shards and the steps towards it, for any sites and any way in which they come and go.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import {
   type LeadView,

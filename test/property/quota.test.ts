@@ -1,4 +1,4 @@
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { createCounters, SimClock } from "../../src/base/index.ts";
 import type { WriteAheadLog } from "../../src/log/index.ts";

@@ -1,4 +1,4 @@
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { isCodedError } from "../../src/base/index.ts";
 import { decodeEntry, decodeMessage, encodeEntry, encodeMessage } from "../../src/raft/codec.ts";

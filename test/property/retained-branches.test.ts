@@ -2,7 +2,7 @@
 // beside them, and exchanges for the rows of another replica.
 
 import { setImmediate as turn } from "node:timers/promises";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { RetainedBranches } from "../../src/session/retained-branches.ts";
 import { matches, parseTopicFilter } from "../../src/topic/index.ts";

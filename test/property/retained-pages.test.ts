@@ -2,7 +2,7 @@
 // only then: beside reads that take their time, clears, and exchanges for another replica's rows.
 
 import { setImmediate as turn } from "node:timers/promises";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { SimClock } from "../../src/base/index.ts";
 import { encodeMessage } from "../../src/session/core/records.ts";

@@ -1,7 +1,7 @@
 // Who follows the rows of a map shard knows them, whatever is written while it lists, also when they
 // are exchanged for those of another replica in the middle of that.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { followRows, type RowFollower } from "../../src/store/index.ts";
 import { amount } from "../support/amount.ts";

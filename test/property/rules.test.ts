@@ -1,4 +1,4 @@
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { RuleAccess } from "../../src/broker/acl/rule-access.ts";
 import { parseRuleFile } from "../../src/broker/acl/rule-file.ts";

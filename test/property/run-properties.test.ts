@@ -1,7 +1,7 @@
 // A run takes a frame with properties where the reader of single frames does, and finds its expiry
 // at the same place.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { PublishReader } from "../../src/mqtt/codec/publish-frame.ts";
 import { decodeContextDefault, RunReader } from "../../src/mqtt/index.ts";

@@ -1,7 +1,7 @@
 // What an owner of a session may have sent, as the next owner has to take it, when both are at nodes
 // whose replicas are behind (docs/decisions/093).
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { decodeIds, encodeIds } from "../../src/session/core/records.ts";
 import { Reservation } from "../../src/session/core/reservation.ts";

@@ -1,6 +1,6 @@
 // A SerialMap answers as a Map does, order included, and hashes nothing while its keys count up.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { afterEach, expect, test, vi } from "vitest";
 import { SerialMap, SlimMap } from "../../src/base/index.ts";
 

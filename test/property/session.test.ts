@@ -1,7 +1,7 @@
 // Random conversations with durable sessions, their disconnects, crashes and restarts, watched by
 // the model of what a client may rely on.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { amount } from "../support/amount.ts";
 import { type Operation, SessionRun, sessionClients } from "../support/session-run.ts";

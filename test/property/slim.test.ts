@@ -1,6 +1,6 @@
 // The slim tables answer as the built-in ones do, order included.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { SlimMap, SlimSet } from "../../src/base/index.ts";
 

@@ -1,4 +1,4 @@
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { SortedMap, type SortedView } from "../../src/kv/sorted-map.ts";
 import { amount } from "../support/amount.ts";

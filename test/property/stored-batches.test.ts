@@ -5,7 +5,7 @@
 // What becomes of an append is decided by its message; how a write is cut, and whether its second part
 // comes before the first is durable, by its step: so all that is the same both times.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, onTestFinished, test, vi } from "vitest";
 import { PublishPath } from "../../src/broker/publish-path.ts";
 import { PublishQueue } from "../../src/broker/publish-queue.ts";

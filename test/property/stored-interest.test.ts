@@ -1,7 +1,7 @@
 // What subscriptions keep messages for, here, is what the rows say, whoever writes them and however often:
 // counted again from the rows, through listings, repeats and exchanges for the rows of another replica.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { encodeGroup, encodeSubscription } from "../../src/session/core/records.ts";
 import { sharedTopicFilter } from "../../src/session/groups/member.ts";

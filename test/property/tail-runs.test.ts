@@ -1,7 +1,7 @@
 // Readers at the tail get what is appended in runs, each once and in order: whether they take runs or
 // messages, and with room for all of it or little.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import type { AppendRun, LocalStore, TtvRun } from "../../src/store/index.ts";
 import { amount } from "../support/amount.ts";

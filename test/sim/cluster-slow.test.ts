@@ -134,7 +134,7 @@ test("where every sync takes four seconds leaders stay, and writes are acked", a
   for (const { disk } of three.machines) disk.inject(rule);
   const append = (value: string) => three.append(a, "t", value).catch(() => undefined);
   // The first ones show how slow they are.
-  for (const endMs = clock.elapsedMs() + 90_000; clock.elapsedMs() < endMs; ) await append("p");
+  for (const endMs = clock.elapsedMs() + 90_000; clock.elapsedMs() < endMs;) await append("p");
   const groups = () => nodeOf(a).host.status();
   const terms = groups().map(({ term }) => term);
   for (let count = 0; count < 10; count++) await three.append(a, "t", "p");

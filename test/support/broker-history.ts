@@ -387,7 +387,7 @@ export class BrokerHistory {
   async #rest(): Promise<void> {
     const { clock } = this.machine;
     const endMs = clock.elapsedMs() + restMsMax;
-    for (let quiet = 0; quiet < 5; ) {
+    for (let quiet = 0; quiet < 5;) {
       for (const client of this.#everybody) client.connect();
       for (const subscriber of this.#subscribers) {
         subscriber.wantAll();

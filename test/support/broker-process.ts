@@ -209,7 +209,7 @@ function createHandle(run: Run, lines: string[]): BrokerProcess {
 }
 
 async function awaitLine(run: Run, text: string): Promise<string> {
-  for (const untilMs = performance.now() + loggedWithinMs; performance.now() < untilMs; ) {
+  for (const untilMs = performance.now() + loggedWithinMs; performance.now() < untilMs;) {
     const lines = run.stderr().split("\n").slice(0, -1);
     const line = lines.find((each) => each.includes(text));
     if (line !== undefined) return line;

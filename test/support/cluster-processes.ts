@@ -204,7 +204,7 @@ export class ClusterProcesses implements Besieged {
   async publish(publisher: string, isOver: () => boolean): Promise<void> {
     let place = Number(publisher.replace(/\D/g, ""));
     this.#servedMs.set(publisher, 0);
-    for (let number = 0; !isOver(); ) {
+    for (let number = 0; !isOver();) {
       const beginMs = performance.now();
       const node = this.nodes[place % this.nodes.length] as KvNode;
       const sent = Array.from({ length: burst }, async () => {

@@ -128,7 +128,7 @@ export class DealingRun implements Notes {
     try {
       await cluster.start();
       await this.#until(() => this.#members.every(({ isSubscribed }) => isSubscribed));
-      for (const left = [...strikes]; left.length > 0; ) {
+      for (const left = [...strikes]; left.length > 0;) {
         await this.#burst();
         const repair = await this.#strike(left.splice(random.between(0, left.length - 1), 1)[0]!);
         await this.#burst();

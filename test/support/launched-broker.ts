@@ -78,7 +78,7 @@ export class LaunchedBroker {
 
   /** Leaderships go to and fro after a start: until a durable session is served at once. */
   async #atRest(): Promise<void> {
-    for (let isQuick = false; !isQuick; ) {
+    for (let isQuick = false; !isQuick;) {
       const sinceMs = performance.now();
       const client = await this.raw();
       // Where nobody is let in without a name this is refused, which will do.

@@ -6,7 +6,7 @@
 
 import { connect, type Socket } from "node:net";
 import { type ConnectionOptions, connect as connectTls } from "node:tls";
-import mqttPacket from "mqtt-packet";
+import * as mqttPacket from "mqtt-packet";
 import { chosenNode } from "./cluster-peers.ts";
 
 export type Packet = mqttPacket.Packet;
@@ -40,7 +40,7 @@ export class RawClient {
     this.#socket = socket;
     this.level = level;
     socket.setNoDelay(true);
-    socket.on("data", (bytes) => this.#take(bytes));
+    socket.on("data", (bytes: Buffer) => this.#take(bytes));
     socket.on("error", (error) => this.#ended(`error: ${(error as NodeJS.ErrnoException).code}`));
     socket.on("end", () => this.#ended("closed"));
     socket.on("close", () => this.#ended("closed"));

@@ -93,7 +93,7 @@ function matchesLine(shown: string, printed: string): boolean {
   const parts = shown
     .trimEnd()
     .split("...")
-    .map((part) => part.replace(/[.*+?^${}()|[\]\\]/g, "\\$&"));
+    .map((part) => RegExp.escape(part));
   return new RegExp(`^${parts.join(".*")}\\s*$`).test(printed);
 }
 

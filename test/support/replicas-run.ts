@@ -374,7 +374,7 @@ export class ReplicasRun {
   async #forward(sender: number): Promise<void> {
     const publisher = `f${sender}`;
     const open = new Set<Promise<void>>();
-    for (let number = 0; !this.#isHealing; ) {
+    for (let number = 0; !this.#isHealing;) {
       const sinks = this.#machines.flatMap(({ process }) => process?.store ?? []);
       const store = sinks[sender % sinks.length];
       if (store !== undefined) {

@@ -159,7 +159,7 @@ export class SessionRun {
     }
     // The longest wait before a failed write is tried again.
     await this.world.advance(6000);
-    for (let quiet = 0; quiet < 3; ) {
+    for (let quiet = 0; quiet < 3;) {
       await this.world.advance(100);
       const owed = this.models.reduce((sum, model) => sum + model.owedCount, 0);
       quiet = owed === 0 ? quiet + 1 : 0;

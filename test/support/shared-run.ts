@@ -82,7 +82,7 @@ export class SharedRun {
   async finish(): Promise<void> {
     for (const member of this.#members) await this.#join(member, 3);
     await this.world.advance(6000);
-    for (let quiet = 0; quiet < 3; ) {
+    for (let quiet = 0; quiet < 3;) {
       await this.world.advance(100);
       const owed = this.#members.reduce((sum, { model }) => sum + model.owedCount, 0);
       quiet = owed === 0 ? quiet + 1 : 0;

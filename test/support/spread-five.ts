@@ -108,7 +108,7 @@ export class SpreadFive {
 
   /** @throws what has ended a node meanwhile. */
   async until(isDone: () => boolean): Promise<void> {
-    for (const endMs = this.clock.elapsedMs() + limitMs; !isDone(); ) {
+    for (const endMs = this.clock.elapsedMs() + limitMs; !isDone();) {
       if (this.clock.elapsedMs() > endMs) throw new Error(`it does not come about:\n${this.state}`);
       await this.clock.advance(50);
       this.check();

@@ -66,7 +66,7 @@ export class SpreadRun {
     const five = this.#five;
     const last = () => five.open.map(({ roster }) => roster.roster.moves.at(-1));
     const number = Math.max(...last().map((move) => move?.number ?? 0)) + 1;
-    for (let step = 0; !last().some((move) => move?.number === number && move.state === "done"); ) {
+    for (let step = 0; !last().some((move) => move?.number === number && move.state === "done");) {
       if (step > 1_200) throw new Error(`move ${number} does not end:\n${five.state}`);
       const isKnown = last().some((move) => move?.number === number);
       // A process that ends tells nobody.

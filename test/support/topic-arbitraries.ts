@@ -1,6 +1,6 @@
 // Topics and filters over few words, so that they often match.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { parseTopicFilter, type TopicFilter } from "../../src/topic/index.ts";
 
 const word = fc.constantFrom("", "a", "b", "c", "$S");

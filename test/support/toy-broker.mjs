@@ -10,7 +10,7 @@
 import fs from "node:fs";
 import { createServer } from "node:net";
 import { join } from "node:path";
-import mqttPacket from "mqtt-packet";
+import * as mqttPacket from "mqtt-packet";
 
 const args = process.argv.slice(2);
 const option = (name) => args[args.indexOf(`--${name}`) + 1];

@@ -41,12 +41,12 @@ describe("the container image", () => {
   test("starts the file that the package names as its command, on the engine it asks for", () => {
     const manifest = JSON.parse(read("package.json"));
     expect(dockerfile).toContain(`ENTRYPOINT ["node", "${manifest.bin.flagstone}"]`);
-    expect(manifest.engines.node).toBe(">=20.19");
-    expect(dockerfile).toMatch(/^FROM node:20\.(19|2\d)\./m);
+    expect(manifest.engines.node).toBe(">=26");
+    expect(dockerfile).toMatch(/^FROM node:26\./m);
   });
 
   const faults: Array<[string, string | RegExp, string, RegExp]> = [
-    ["a moving tag", /node:20\.\d+\.\d+-bookworm-slim/, "node:latest", /no exact tag/],
+    ["a moving tag", /node:26\.\d+\.\d+-bookworm-slim/, "node:latest", /no exact tag/],
     ["root", "USER flagstone", "USER root", /run as root/],
     ["no user", "USER flagstone\n", "", /no USER/],
     [

@@ -6,7 +6,7 @@
 // to the user name where one is given. Rights may stand in the claim `rights`. The login ends when
 // the token does, or when the key that signed it leaves the set.
 
-import { createHash, createPublicKey, type JsonWebKey, KeyObject } from "node:crypto";
+import { createHash, createPublicKey, KeyObject, type webcrypto } from "node:crypto";
 import type * as jose from "jose";
 import { type Clock, isCodedError, parseJson, toError } from "../../base/index.ts";
 import { type Grant, parseGrants } from "../acl/rules.ts";
@@ -56,7 +56,7 @@ function fingerprintOf(key: KeyObject): string {
 
 function fingerprintOfJwk(jwk: jose.JWK): string | undefined {
   try {
-    return fingerprintOf(createPublicKey({ key: jwk as JsonWebKey, format: "jwk" }));
+    return fingerprintOf(createPublicKey({ key: jwk as webcrypto.JsonWebKey, format: "jwk" }));
   } catch {
     // A set may hold keys of other kinds; they let nobody in.
     return undefined;

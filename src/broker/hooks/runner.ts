@@ -33,8 +33,7 @@ export type Refusal = "refused" | "failed";
 export type Decided<T> = { readonly value: T } | { readonly refusal: Refusal };
 
 export type UserDecision =
-  | { readonly kind: "in"; readonly user: string | undefined }
-  | { readonly kind: "next" };
+  { readonly kind: "in"; readonly user: string | undefined } | { readonly kind: "next" };
 
 export type Forwarded = HookPublish & HookOrigin;
 

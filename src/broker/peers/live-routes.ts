@@ -280,7 +280,7 @@ export class LiveRoutes implements LivePeers {
   #deliverRuns(bytes: Buffer, version: MqttVersion, publisher: string): void {
     const { trie, counters } = this.#parts;
     const context = anyFrame[version];
-    for (let at = 0; at < bytes.length; ) {
+    for (let at = 0; at < bytes.length;) {
       const isPlain = plainFirstBytes.includes(bytes[at] as number);
       const frames = isPlain && this.#runs.read(bytes, at, bytes.length, context, undefined);
       if (!frames) throw mqttErrors.packetMalformed({ what: "no plain PUBLISH in a run" });

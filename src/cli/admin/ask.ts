@@ -152,7 +152,7 @@ class Pager<T> implements AsyncIterable<readonly T[]> {
   }
 
   async *[Symbol.asyncIterator](): AsyncGenerator<readonly T[]> {
-    for (let left = this.#wanted; left > 0; ) {
+    for (let left = this.#wanted; left > 0;) {
       const [limit, after] = [Math.min(pageItemsMax, left), this.end.next];
       const page = await this.#read(after === undefined ? { limit } : { limit, after });
       this.end = { next: page.next, total: page.total ?? this.end.total, totalIs: page.totalIs };

@@ -14,8 +14,7 @@ export * from "./roster-state.ts";
 
 /** What was wrong, in a sentence with the way out. */
 export type RosterAnswer =
-  | { readonly ok: true; readonly node?: NodeId }
-  | { readonly ok: false; readonly reason: string };
+  { readonly ok: true; readonly node?: NodeId } | { readonly ok: false; readonly reason: string };
 
 export type RosterStep = { readonly roster: Roster; readonly answer: RosterAnswer };
 

@@ -65,7 +65,7 @@ export function masked(crc: number): number {
 export function endOfChecked(bytes: Buffer, start: number): number | undefined {
   fillTables();
   let crc = -1;
-  for (let at = start; at + 4 < bytes.length; ) {
+  for (let at = start; at + 4 < bytes.length;) {
     crc = withByte(crc, bytes[at] as number);
     at++;
     if (bytes.readUInt32LE(at) === masked(~crc >>> 0)) return at;

@@ -213,7 +213,7 @@ class TableWalk {
     // A row for each block, whose key is not below any of that block.
     const index = new BlockRows(nothing);
     index.begin(this.#unpack(await this.#stored(file, footerHandle(footer, "index")), lendIndex));
-    for (let isLast = false; !isLast && !index.isAtEnd; ) {
+    for (let isLast = false; !isLast && !index.isAtEnd;) {
       if (!index.next()) throw this.#damage();
       if (index.compareTo(gte, gte.length) < 0) continue;
       this.#blocks.push(readHandle(new Varints(index.value(Buffer.allocUnsafe))));

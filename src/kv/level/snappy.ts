@@ -21,7 +21,7 @@ export function unsnap(bytes: Buffer, allocate: Allocate = Buffer.alloc): Buffer
 // Nothing follows the loop: V8 compiles it in its first call, and would drop that code at each end.
 function expand(bytes: Buffer, from: number, out: Buffer): number | undefined {
   let written = 0;
-  for (let at = from; at < bytes.length; ) {
+  for (let at = from; at < bytes.length;) {
     const tag = bytes[at++] as number;
     const isLiteral = (tag & 3) === 0;
     const extra = isLiteral ? literalExtra(tag) : copyExtra(tag);

@@ -169,7 +169,7 @@ function rowsOf(block: Buffer): Array<[key: Buffer, value: Buffer]> | undefined 
 /** Data blocks come first: entries up to the first block that is none, or is damaged. */
 function scanBlocks(file: Buffer): LevelEntry[] {
   const entries: LevelEntry[] = [];
-  for (let offset = 0; ; ) {
+  for (let offset = 0; ;) {
     const end = endOfChecked(file, offset);
     if (end === undefined) return entries;
     const found = entriesOf(file, { offset, sizeBytes: end - 1 - offset });

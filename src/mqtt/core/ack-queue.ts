@@ -78,7 +78,7 @@ export class AckQueue {
     }
     if (first !== this.#head) return;
     if ((((slots[first & (slots.length - 1)] as number) >>> 16) & 0xff) === ackFirst.puback) {
-      for (let left = count; left > 0; ) left -= this.#emitPubacks(slots, left);
+      for (let left = count; left > 0;) left -= this.#emitPubacks(slots, left);
     }
     this.#emitFinished(slots);
   }

@@ -17,15 +17,7 @@ export type Reload = "hot" | "restart";
 export type RawValue = string | readonly string[];
 
 export type FieldKind =
-  | "duration"
-  | "size"
-  | "count"
-  | "port"
-  | "flag"
-  | "choice"
-  | "text"
-  | "secret"
-  | "list";
+  "duration" | "size" | "count" | "port" | "flag" | "choice" | "text" | "secret" | "list";
 
 /** What the 0 of a number means. `refused` when the limit cannot be lifted. */
 export type ZeroMeaning = "no_limit" | "as_is" | "refused";
@@ -106,8 +98,7 @@ export function settingName(key: string, field: Entry): string {
 }
 
 export type Parsed =
-  | { readonly value: unknown; readonly issue?: undefined }
-  | { readonly issue: "form" | "range" };
+  { readonly value: unknown; readonly issue?: undefined } | { readonly issue: "form" | "range" };
 
 /** The typed value, or whether its form or its range is wrong. */
 export function parseValue(field: Field, raw: RawValue): Parsed {

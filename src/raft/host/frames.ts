@@ -31,14 +31,7 @@ export type FrameKind = keyof typeof frameKinds;
 const kindNames = Object.keys(frameKinds) as FrameKind[];
 
 export type FrameRefusal =
-  | "length"
-  | "magic"
-  | "version"
-  | "cluster"
-  | "sender"
-  | "crc"
-  | "kind"
-  | "body";
+  "length" | "magic" | "version" | "cluster" | "sender" | "crc" | "kind" | "body";
 
 export type Frame = {
   readonly kind: FrameKind;

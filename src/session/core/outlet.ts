@@ -20,12 +20,7 @@ export type Outgoing = {
 };
 
 export type OutboundEvent =
-  | "delivered"
-  | "resent"
-  | "expiredDropped"
-  | "tooLargeDropped"
-  | "deniedDropped"
-  | "bodyGone";
+  "delivered" | "resent" | "expiredDropped" | "tooLargeDropped" | "deniedDropped" | "bodyGone";
 
 export interface Outlet extends ShareOwner {
   publish(message: Ttv, delivery: Delivery): SendResult;

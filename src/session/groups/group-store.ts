@@ -155,7 +155,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   async create(): Promise<void> {
     const { clock, settings, logger, counters } = this.#context;
     const { writer } = this.#checkpointer;
-    for (let delayMs = settings.retryDelayMs; !this.#closed && this.#epoch === undefined; ) {
+    for (let delayMs = settings.retryDelayMs; !this.#closed && this.#epoch === undefined;) {
       const cursor = { positions: this.#cursor, dropped: this.#dropped };
       const writes = [
         { key: this.#keys.cursor, value: encodeCursor(cursor) },

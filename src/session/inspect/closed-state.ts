@@ -50,7 +50,7 @@ export function viewState(state: string): StateView | undefined {
 /** Without a buffer in between: an operator's search asks for those of all sessions. */
 function numbersOf(state: string): number[] {
   const numbers: number[] = [];
-  for (let at = 0; at < state.length; ) {
+  for (let at = 0; at < state.length;) {
     let value = 0;
     for (let scale = 1, byte = 0x80; byte >= 0x80; scale *= 0x80) {
       byte = state.charCodeAt(at++);

@@ -17,7 +17,7 @@ import { isBlockOf, type WantedBlock } from "./copy-source.ts";
 export async function makeBlock(slab: LogSlab, wanted: WantedBlock): Promise<Buffer | undefined> {
   const { stream, firstTimeUs, lastTimeUs, count } = wanted;
   const block = new OpenBlock();
-  for (let afterUs = firstTimeUs - 1; afterUs < lastTimeUs && block.count < count; ) {
+  for (let afterUs = firstTimeUs - 1; afterUs < lastTimeUs && block.count < count;) {
     const found = await slab.next(stream, afterUs);
     if (found === undefined) return undefined;
     const batch = found.kind === "memory" ? found.batch : await slab.readOwn(stream, found.row);

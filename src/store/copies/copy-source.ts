@@ -60,7 +60,7 @@ export function readPage(kv: DurableKv, after: Uint8Array | undefined): Promise<
     const cursor = await kv.cursor(after === undefined ? {} : { gt: after });
     const rows: KvEntry[] = [];
     try {
-      for (let sizeBytes = 0; sizeBytes < pageBytesMax; ) {
+      for (let sizeBytes = 0; sizeBytes < pageBytesMax;) {
         const found = await cursor.next(pageRows);
         if (found.length === 0) return { rows, isEnd: true };
         for (const row of found) {
@@ -81,7 +81,7 @@ export async function* pagesOf(
   store: SlabStoreName,
   nextAfter = ([key]: KvEntry): Uint8Array => key,
 ): AsyncGenerator<readonly KvEntry[]> {
-  for (let after: Uint8Array | undefined; ; ) {
+  for (let after: Uint8Array | undefined; ;) {
     const { rows, isEnd } = await pages(store, after);
     yield rows;
     if (isEnd) return;

@@ -96,7 +96,7 @@ export async function stageLog(
     return { ...staged, tookMs: clock.elapsedMs() - beganMs };
   };
   let last = await round(facts);
-  for (let isGaining = true; isGaining && last.counts.rounds < roundsMax; ) {
+  for (let isGaining = true; isGaining && last.counts.rounds < roundsMax;) {
     const newer = await factsAbove(source, last.checkpoint.index);
     if (newer === undefined) break;
     const next = await round(newer);
@@ -282,7 +282,7 @@ class LogStaging {
 
   async #copyBlocks(pages: SlabPages, slab: StagedSlab, blocks: DurableKv): Promise<void> {
     let after = slab.after.length > 0 ? slab.after : undefined;
-    for (let waitingBytes = 0, isEnd = false; !isEnd; ) {
+    for (let waitingBytes = 0, isEnd = false; !isEnd;) {
       const page = await pages("blocks", after);
       const rows = page.rows.filter(([key]) => this.#isFinal(key));
       await putRows(blocks, rows);

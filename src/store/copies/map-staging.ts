@@ -48,7 +48,7 @@ export async function stageMap(source: CopySource, parts: MapStagingParts): Prom
   const kv = await DurableKv.open(joinPath(dir, folder), { verifyBytesMax }, parts.kv);
   try {
     let bytes = 0;
-    for (let after: Uint8Array | undefined; ; ) {
+    for (let after: Uint8Array | undefined; ;) {
       const known = await knownAfter(parts.own, after);
       const page = await source.map(
         after,

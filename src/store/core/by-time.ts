@@ -8,7 +8,7 @@ export function firstAfter<T>(
   from = 0,
 ): number {
   let low = from;
-  for (let high = list.length; low < high; ) {
+  for (let high = list.length; low < high;) {
     const middle = (low + high) >>> 1;
     if (timeOf(list[middle] as T) > afterUs) high = middle;
     else low = middle + 1;

@@ -47,7 +47,7 @@ export async function scanMatching(
   visit: MatchVisit,
 ): Promise<number> {
   let [keysRead, jumps, trialJump] = [0, 0, trialFactor];
-  for (let count = 1, hasJumped = true; ; ) {
+  for (let count = 1, hasJumped = true; ;) {
     const page = await cursor.next(count);
     if (page.length === 0) return keysRead;
     keysRead += page.length;

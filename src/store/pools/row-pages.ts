@@ -30,7 +30,7 @@ export class RowPageBudget {
 
   hold(page: Held): void {
     this.#held.push(page);
-    for (this.#freeBytes -= page.sizeBytes; this.#freeBytes < 0; ) {
+    for (this.#freeBytes -= page.sizeBytes; this.#freeBytes < 0;) {
       const oldest = this.#held.shift() as Held;
       oldest.drop();
       this.#freeBytes += oldest.sizeBytes;

@@ -384,7 +384,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
   async #round(): Promise<void> {
     const { counters, turns } = this.#parts;
     let [slices, ttvs, hasRead] = [0, 0, false];
-    for (let idle = 0; idle < this.#readers.length && !this.#closed; ) {
+    for (let idle = 0; idle < this.#readers.length && !this.#closed;) {
       const count = this.#readers.length;
       const at = this.#nextReader % count;
       const reader = this.#readers[at] as Reader;
@@ -430,7 +430,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
   }
 
   #advance(reader: Reader): Step {
-    for (let taken = 0; taken < sliceTtvs; ) {
+    for (let taken = 0; taken < sliceTtvs;) {
       reader.cursor ??= this.#nextCursor(reader);
       const cursor = reader.cursor;
       if (cursor === undefined) return "idle";

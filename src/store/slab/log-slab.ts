@@ -212,7 +212,7 @@ export class LogSlab implements SlabSource {
   /** `append` for a span of a run, all of one stream: the same blocks, in fewer steps. */
   appendRun(run: TtvRunSource, span: RunSpan): void {
     const { stream } = run.places[span.from] as Place;
-    for (let at = span.from; at < span.to; ) {
+    for (let at = span.from; at < span.to;) {
       let block = this.#open.get(stream);
       let count = block?.roomFor(run, at, span.to) ?? 0;
       if (block !== undefined && count === 0) {
@@ -504,7 +504,7 @@ export class LogSlab implements SlabSource {
     this.#parts.onUsed();
     const { stores } = this.#parts;
     if (!this.#hasWindows) return yield* windowsOf(await stores.listRows(), 1);
-    for (let afterUs = 0; ; ) {
+    for (let afterUs = 0; ;) {
       const window = await stores.windowAfter(afterUs);
       if (window === undefined) return;
       yield window;

@@ -232,7 +232,7 @@ test("R14: of clients with random ids that never come back nothing stays behind 
   };
   const total = async (): Promise<number> => (await operator.listSessions({})).total ?? -1;
   const gone = async (): Promise<void> => {
-    for (const until = performance.now() + expiryS * 1000 + 60_000; (await total()) > 0; ) {
+    for (const until = performance.now() + expiryS * 1000 + 60_000; (await total()) > 0;) {
       if (performance.now() > until) throw new Error(`${await total()} sessions are left`);
       await pause(100);
     }

@@ -58,7 +58,7 @@ async function keepMany(count: number): Promise<void> {
   client.handle(({ packet }) => {
     if (packet?.cmd === "puback") acked++;
   });
-  for (let sent = 0; sent < count; ) {
+  for (let sent = 0; sent < count;) {
     for (const until = Math.min(count, sent + 500); sent < until; sent++) {
       const id = (sent % 60_000) + 1;
       client.send(publish(`${name}/${sent % 97}/${sent}`, payload, { qos: 1, id, retain: true }));
@@ -177,7 +177,7 @@ test(`R56: ${manyCount} retained messages reach a reader that stops and goes, in
     const before = await collectedBytes(broker.process);
     s.send(subscribe5(1, [[`${name}/#`, qos]]));
     let highest = before;
-    for (let quietSince = performance.now(); topics.size < manyCount; ) {
+    for (let quietSince = performance.now(); topics.size < manyCount;) {
       const seen = topics.size;
       if (seen < manyCount / 2) {
         s.pause();

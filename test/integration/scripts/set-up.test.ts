@@ -144,7 +144,6 @@ test("a fresh clone is installed from its lock, built, and started; then nothing
     const first = await project.run("start.mjs").done;
     expect(project.calls()).toEqual([install, "tsc"]);
     expect(first.code).toBe(7);
-    expect(first.stderr).toContain("a note that install scripts of classic-level are not allowed");
     const second = await project.run("start.mjs").done;
     expect(project.calls()).toEqual([]);
     expect(second).toMatchObject({ code: 7, stderr: "" });
@@ -283,6 +282,6 @@ test("a Node.js that is too old is told so before anything is installed", () =>
       `--import=data:text/javascript,${encodeURIComponent(pretend)}`,
     ).done;
     expect(code).toBe(4);
-    expect(stderr).toContain("Flagstone needs Node.js 20.19 or newer");
+    expect(stderr).toContain("Flagstone needs Node.js 26 or newer");
     expect(project.calls()).toEqual([]);
   }));

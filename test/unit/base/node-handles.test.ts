@@ -233,7 +233,7 @@ test("a crowd that is cut off leaves over several turns, each once and behind it
     client.write("last");
     client.destroy();
   }
-  for (let before = 0; before < crowd.length; ) {
+  for (let before = 0; before < crowd.length;) {
     await new Promise(setImmediate);
     const count = crowd.filter(({ heard }) => heard.closes.length > 0).length;
     // Those of a turn, and the first of the line behind them.

@@ -1,6 +1,6 @@
 // Changes of one filter that are under way together, of which some cannot be written.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, onTestFinished, test, vi } from "vitest";
 import type { Packet, Qos } from "../../../src/mqtt/index.ts";
 import { SharedGroups } from "../../../src/session/groups/groups.ts";

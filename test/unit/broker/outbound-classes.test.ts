@@ -1,6 +1,6 @@
 // A crowd that fills the outbound total leaves room for those who are not of its kind.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test, vi } from "vitest";
 import type { ByteConnection } from "../../../src/base/index.ts";
 import { SimClock } from "../../../src/base/sim-clock.ts";

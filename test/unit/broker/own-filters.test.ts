@@ -1,6 +1,6 @@
 // A client that does not wait for SUBACK or UNSUBACK before it publishes there, or asks again.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, onTestFinished, test, vi } from "vitest";
 import { Reading } from "../../../src/broker/reading.ts";
 import { SubscribePath } from "../../../src/broker/subscribe-path.ts";

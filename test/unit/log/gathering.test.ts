@@ -133,7 +133,7 @@ async function openWaitingLog() {
   await busy.withWindows(3000, quick);
   harness.disk.heal();
   // It may be within a trial.
-  for (const { gathers } = log.counters; log.counters.gathers === gathers; ) {
+  for (const { gathers } = log.counters; log.counters.gathers === gathers;) {
     harness.disk.inject({ on: "fdatasync", path: "00000001", delayMs: 500 });
     await harness.clock.complete(busy.append(8000));
     expect(harness.clock.elapsedMs()).toBeLessThan(20_000);

@@ -84,7 +84,7 @@ describe("framing", () => {
       };
       const sink = { onFrame, onHeader: () => undefined, onFault: () => expect.unreachable() };
       const framer = new PacketFramer(1 << 20, sink, pool);
-      for (let at = 0; at < stream.length; ) at += framer.push(stream.subarray(at, at + size));
+      for (let at = 0; at < stream.length;) at += framer.push(stream.subarray(at, at + size));
       expect([calls, Buffer.concat(taken).equals(stream)]).toEqual([9, true]);
     },
   );

@@ -1,6 +1,6 @@
 // Runs of plain PUBLISHes and PUBACKs, and the table of topics behind them.
 
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { describe, expect, test, vi } from "vitest";
 import { PubackRun, RunReader, runFramesMax } from "../../../src/mqtt/codec/publish-run.ts";
 import { TopicTable } from "../../../src/mqtt/codec/topic-table.ts";

@@ -71,7 +71,7 @@ test("a broken file or certificate keeps the keys, users and rules that held, al
     let rechecks = 0;
     security.onChange(() => rechecks++);
     const { auth } = security.termsOf("tcp");
-    const enters = async ({ privateKey }: typeof first): Promise<string> => {
+    const enters = async ({ privateKey }: Pick<typeof first, "privateKey">): Promise<string> => {
       const password = await new jose.SignJWT({ sub: "alice" })
         .setProtectedHeader({ alg: "ES256" })
         .setExpirationTime(Math.floor(clock.wallUs() / 1e6) + 60)
@@ -267,7 +267,11 @@ test.each(["jwksFile", "jwksUrl"])(
       const random = new SeededRandom(1);
       const security = await openSecurity(settings, { clock, random, logger: silentLogger, meta });
       const { auth } = security.termsOf("tcp");
-      const logIn = async (alg: string, kid: string, { privateKey }: typeof first) => {
+      const logIn = async (
+        alg: string,
+        kid: string,
+        { privateKey }: Pick<typeof first, "privateKey">,
+      ) => {
         const password = await new jose.SignJWT({ sub: "alice", exp: 2 ** 32 })
           .setProtectedHeader({ alg, kid })
           .sign(privateKey);

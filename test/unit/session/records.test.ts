@@ -1,7 +1,7 @@
 // The codec of session records: round trips, damage, and the worked examples of the format page.
 
 import { readFileSync } from "node:fs";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { describe, expect, test } from "vitest";
 import { decodeInFlight, encodeInFlight } from "../../../src/session/core/in-flight-rows.ts";
 import * as records from "../../../src/session/core/records.ts";

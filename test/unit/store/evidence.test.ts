@@ -1,4 +1,4 @@
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { describe, expect, test, vi } from "vitest";
 import { type CodedError, sleep } from "../../../src/base/index.ts";
 import type { KvBatch } from "../../../src/kv/index.ts";

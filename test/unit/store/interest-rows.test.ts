@@ -39,7 +39,7 @@ class Rows {
 
   /** A checkpoint that comes about. */
   takeFrom(table: InterestTable<object>, pieces: RowPieces = table.takeChanges(0)): void {
-    for (let isLast = false; !isLast; ) {
+    for (let isLast = false; !isLast;) {
       const { done = false, value } = pieces.next();
       this.write(value);
       isLast = done;

@@ -1,4 +1,4 @@
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { expect, test, vi } from "vitest";
 import { sleep } from "../../../src/base/index.ts";
 import type { DurableKv } from "../../../src/store/durable-kv.ts";

@@ -2,7 +2,7 @@
 // swallows, a foreign program.
 
 import { type AddressInfo, createServer, type Server, type Socket } from "node:net";
-import mqttPacket from "mqtt-packet";
+import * as mqttPacket from "mqtt-packet";
 import { afterEach, describe, expect, test } from "vitest";
 import { BreakableLink } from "../../support/breakable-link.ts";
 import { runProgram, startProgram } from "../../support/child-process.ts";
@@ -132,7 +132,7 @@ test("numbered messages keep to their window and are done when all are acked", a
   const texts: string[] = [];
   const port = await listen((socket) => {
     let rest = Buffer.alloc(0);
-    socket.on("data", (data) => {
+    socket.on("data", (data: Buffer) => {
       rest = Buffer.concat([rest, data]);
       while (rest.length >= 2 && rest.length >= 2 + (rest[1] as number)) {
         const frame = rest.subarray(0, 2 + (rest[1] as number));

@@ -458,7 +458,7 @@ test("a stream cut anywhere gives the same frames", () => {
   for (let round = 0; round < 200; round++) {
     const cutter = new FrameCutter(1000);
     const seen: Buffer[] = [];
-    for (let at = 0; at < stream.length; ) {
+    for (let at = 0; at < stream.length;) {
       const size = 1 + random.below(round < 20 ? 3 : 200);
       expect(cutter.add(stream.subarray(at, at + size), (frame) => seen.push(frame) > 0)).toBe(
         true,
