@@ -70,7 +70,7 @@ async function main() {
       process.exit(2);
     }
   }
-  const { parseAst } = await import("vite");
+  const { parseAst } = await import("rolldown/parseAst");
   const wanted = options.only.split(",");
   const [part, parts] = options.part ?? [1, 1];
   const all = [...mechanical(parseAst), ...fieldFaults(), ...hostFaults()];

@@ -64,13 +64,14 @@ process.on("uncaughtException", (error) => process.exit(reportError(error, io)))
 const isHeapSet = process.execArgv.some((flag) => /^--heap[-_]growing/.test(flag));
 if (process.argv[2] === "start") {
   // Loaded now: by then clients that come back may have taken the last descriptor.
-  const { collectGarbage, keepHeapRoom, stopPretenuring } = await import("./heap-room.ts");
-  io.collectGarbage = collectGarbage;
+  const heap = await import("./heap-room.ts");
+  heap.shrinkBufferPool();
+  io.collectGarbage = heap.collectGarbage;
   io.lowerCompaction = (await import("./compaction-priority.ts")).lowerCompaction;
   if (!isHeapSet) {
-    systemClock.schedule(1000, () => keepHeapRoom(systemClock));
+    systemClock.schedule(1000, () => heap.keepHeapRoom(systemClock));
     // What V8 decides at the first clients would stay.
-    io.serving = stopPretenuring;
+    io.serving = heap.stopPretenuring;
   }
 }
 

@@ -43,6 +43,14 @@ export function stopPretenuring(): void {
   setFlagsFromString("--no-allocation-site-pretenuring");
 }
 
+/**
+ * A small Buffer that is kept keeps its whole slab of Node's pool alive, and a client decides which
+ * are kept. With Node's 64 KiB each would cost eight times as much.
+ */
+export function shrinkBufferPool(): void {
+  Buffer.poolSize = 8 * 1024;
+}
+
 let collect: (() => void) | undefined;
 
 /** A process that does nothing collects nothing. Stops it for two full collections. */

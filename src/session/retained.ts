@@ -92,15 +92,13 @@ const entryOverheadBytes = 250;
 /** What a page takes beside its entries and its name, as measured. */
 const pageOverheadBytes = 350;
 
-/** Of Node's buffer pool. The frames of a page lie side by side, and share one at each end. */
-const slabBytes = 8 * 1024;
-
 /** Names some 3,000 large messages. Of one that it has forgotten a second copy is made. */
 const largeNamesBytesMax = 1024 * 1024;
 
 /** An empty page counts too, and its name: a filter may be as long as a message. */
 function pageBytes({ page }: KeptPage, name: string): number {
-  const sharedBytes = Math.min(2, page.entries.length) * slabBytes;
+  // Its frames lie side by side, and share a slab of Node's buffer pool at each end.
+  const sharedBytes = Math.min(2, page.entries.length) * Buffer.poolSize;
   return pageOverheadBytes + 2 * name.length + sharedBytes + entriesBytes(page);
 }
 

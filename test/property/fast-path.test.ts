@@ -215,7 +215,7 @@ test("random traffic is answered and delivered alike, in runs and one by one", {
 test("so it is where any PUBLISH may be left unread at first, and any run be cut", {
   timeout: 60_000,
 }, async () => {
-  const counts = fc.iterator(fc.noBias(fc.nat(3)));
+  const counts = fc.iterator(fc.noBias(fc.nat(3)), { minLength: Infinity });
   await fc.assert(
     fc.asyncProperty(traffic, manners, counts, async (steps, manner, admitted) => {
       const whole = await play(steps, manner);

@@ -51,7 +51,7 @@ describe("the server connection", () => {
       maxLength: 60,
     });
     fc.assert(
-      fc.property(arrivals, fc.iterator(fc.nat()), (kinds, picks) => {
+      fc.property(arrivals, fc.iterator(fc.nat(), { minLength: Infinity }), (kinds, picks) => {
         const talk = new Conversation().say(connect5);
         talk.heardHex();
         const expected: string[] = [];

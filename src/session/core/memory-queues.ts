@@ -25,8 +25,8 @@ const relievedShare = 3 / 4;
 const fillingShare = 1 / 16;
 /** Of slabs begun between two sweeps: what waits for a moment hardly ever meets one. */
 const unsweptBytesMax = 16 * 1024 * 1024;
-/** So few messages keep 8 MiB of slabs at most, and to ask a frame for its slab takes time. */
-const unwatchedMax = 1024;
+/** Of slabs, were each message to keep one: to ask a frame for its slab takes time. */
+const unwatchedBytesMax = 8 * 1024 * 1024;
 
 /** Of a node. */
 export class MemoryQueues {
@@ -35,6 +35,7 @@ export class MemoryQueues {
   /** Those that hold something. */
   readonly holders = new Set<QueueAccount>();
   readonly #places = new Map<Ttv, number>();
+  readonly #unwatchedMax = unwatchedBytesMax / Buffer.poolSize;
   #isRelieving = false;
   #lastSlab: ArrayBufferLike | undefined;
   #unsweptBytes = 0;
@@ -51,7 +52,7 @@ export class MemoryQueues {
     const isAlone = before === 0 || after === 0;
     const sharedBytes = isAlone ? keptBytes(message) : 0;
     this.sizeBytes += places * (placeBytesOf(identifierCount) + sharedBytes);
-    if (before === 0 && this.#places.size > unwatchedMax) this.#noteSlab(message.frame);
+    if (before === 0 && this.#places.size > this.#unwatchedMax) this.#noteSlab(message.frame);
   }
 
   #noteSlab({ buffer, length }: Buffer): void {

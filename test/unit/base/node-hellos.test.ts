@@ -59,7 +59,7 @@ test("a hello has no turn before its last byte, and is put back with what follow
   }
   socket.write("more");
   expect(await countsByTurn(begun, 2)).toEqual([1]);
-  expect(socket.read()).toEqual(Buffer.concat([hello, Buffer.from("more")]));
+  expect(socket.read(socket.readableLength)).toEqual(Buffer.concat([hello, Buffer.from("more")]));
 });
 
 test("who has left, or was cut, before its turn costs no handshake", async () => {

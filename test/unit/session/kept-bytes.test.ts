@@ -49,12 +49,23 @@ test("small frames that wait between large ones that pass do not keep a slab eac
   expect(waiting.map(({ frame }) => `${frame}`)).toEqual(texts);
 });
 
+test("few frames that wait keep few slabs, whatever size the pool has", () => {
+  const { add, pass } = createQueue();
+  const waiting = Array.from({ length: 1000 }, (_, n) => {
+    pass(Buffer.poolSize / 4000);
+    return add(`${n}`);
+  });
+  expect(keptAlive(waiting)).toBeLessThan(25 * mib);
+});
+
 test("frames that fill their slabs are not copied again, until their neighbours have gone", () => {
   const { account, add, pass } = createQueue();
   // Few messages are not swept.
   for (let n = 0; n < 1024; n++) add("stays");
   // The first and the last share their slabs with others.
-  const waiting = Array.from({ length: 2200 }, () => add("x".repeat(100))).slice(100, -100);
+  const edge = Math.ceil(Buffer.poolSize / 100);
+  const all = Array.from({ length: 2000 + 2 * edge }, () => add("x".repeat(100)));
+  const waiting = all.slice(edge, -edge);
   const frames = waiting.map(({ frame }) => frame);
   pass(5000);
   expect(waiting.every(({ frame }, at) => frame === frames[at])).toBe(true);
