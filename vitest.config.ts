@@ -1,5 +1,4 @@
 import { dirname, join, relative, resolve } from "node:path";
-import { fileURLToPath } from "node:url";
 import { defaultExclude, defineConfig } from "vitest/config";
 import { isBuilt } from "./scripts/set-up.mjs";
 
@@ -13,7 +12,7 @@ const longOnly = ["test/integration/cluster-demo.test.ts", "test/crash/tools.tes
 // as the rest of its start. Tests trust only certificates of their own.
 delete process.env.NODE_EXTRA_CA_CERTS;
 
-const root = fileURLToPath(new URL(".", import.meta.url));
+const root = import.meta.dirname;
 const src = join(root, "src/");
 const dist = join(root, "dist/");
 

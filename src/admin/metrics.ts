@@ -138,9 +138,7 @@ function counterFamilies(room: string, counters: Readonly<Record<string, number>
       families.push(plainFamily(room, counter, counters, help[counter] ?? counter));
       continue;
     }
-    const members = labelled.get(found.family) ?? [];
-    members.push({ counter, row: found });
-    labelled.set(found.family, members);
+    labelled.getOrInsert(found.family, []).push({ counter, row: found });
   }
   for (const [family, members] of labelled) {
     const samples = (): Sample[] =>

@@ -1,4 +1,7 @@
 // The face of the bottom floor.
+
+import "./node-version.ts";
+
 export * from "./assert.ts";
 export * from "./bytes.ts";
 export * from "./clock.ts";

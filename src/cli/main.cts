@@ -5,6 +5,12 @@
 // Whoever asks for more threads gets them.
 
 const threadsMin = 8;
+const nodeMajorMin = 26;
+
+if (Number.parseInt(process.versions.node, 10) < nodeMajorMin) {
+  console.error(`Flagstone needs Node.js ${nodeMajorMin} or newer; this is ${process.version}.`);
+  process.exit(4);
+}
 
 if (!(Number(process.env.UV_THREADPOOL_SIZE) >= threadsMin)) {
   process.env.UV_THREADPOOL_SIZE = String(threadsMin);

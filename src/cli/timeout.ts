@@ -10,11 +10,9 @@ export async function withTimeout<T>(
   clock: Clock,
 ): Promise<T> {
   if (timeoutMs === undefined) return work;
-  let cancel: () => void = () => undefined;
-  const expired = new Promise<never>((_resolve, reject) => {
-    cancel = clock.schedule(timeoutMs, () => {
-      reject(cliErrors.timedOut({ seconds: timeoutMs / 1000 }));
-    });
+  const { promise: expired, reject } = Promise.withResolvers<never>();
+  const cancel = clock.schedule(timeoutMs, () => {
+    reject(cliErrors.timedOut({ seconds: timeoutMs / 1000 }));
   });
   try {
     return await Promise.race([work, expired]);

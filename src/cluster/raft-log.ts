@@ -356,10 +356,8 @@ export class RaftLog implements ShardLog, StateMachine {
 
   /** Entries wait meanwhile. */
   async #exclusively(work: () => Promise<number>): Promise<void> {
-    let end = (): void => undefined;
-    this.#held = new Promise((resolve) => {
-      end = resolve;
-    });
+    const { promise: held, resolve: end } = Promise.withResolvers<void>();
+    this.#held = held;
     try {
       const index = await work();
       this.#checkpointIndex = Math.max(this.#checkpointIndex, index);
@@ -399,8 +397,7 @@ export class RaftLog implements ShardLog, StateMachine {
 
   async install({ meta }: SnapshotHead, pieces: AsyncIterable<Uint8Array>): Promise<void> {
     const { shard } = this;
-    const parts: Uint8Array[] = [];
-    for await (const piece of pieces) parts.push(Uint8Array.from(piece));
+    const parts = await Array.fromAsync(pieces, (piece) => Uint8Array.from(piece));
     const fence = decodeMark(Buffer.concat(parts));
     if (fence === undefined) throw clusterErrors.snapshotForeign({ shard });
     if (this.#checkpointIndex < meta.index) {

@@ -90,8 +90,7 @@ export class RosterMachine implements StateMachine {
   }
 
   async install({ meta }: SnapshotHead, pieces: AsyncIterable<Uint8Array>): Promise<void> {
-    const parts: Uint8Array[] = [];
-    for await (const piece of pieces) parts.push(Uint8Array.from(piece));
+    const parts = await Array.fromAsync(pieces, (piece) => Uint8Array.from(piece));
     const bytes = Buffer.concat(parts);
     this.#checkSpoken(versionOfRoster(bytes));
     // The snapshot with which a group begins is empty.

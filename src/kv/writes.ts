@@ -58,10 +58,8 @@ export class WriteQueue {
 
   /** Runs `first` like `run`, then `rest`, for which later writes do not wait. */
   runThen<T, U>(first: () => Promise<T>, rest: (value: T) => Promise<U>): Promise<U> {
-    let pass = (): void => undefined;
-    const passed = new Promise<void>((resolve) => {
-      pass = resolve;
-    });
+    const { promise: passed, resolve } = Promise.withResolvers<void>();
+    const pass = (): void => resolve();
     const result = this.runBeside(async () => {
       const value = await first();
       pass();

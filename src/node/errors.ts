@@ -190,14 +190,6 @@ export const nodeErrors = defineErrors({
     message: "cannot listen on {address} ({key}): {reason}",
     help: "Choose another port (--port, --admin-port) or address, or stop what holds it.",
   },
-  noWebAssembly: {
-    code: "NODE_NO_WEBASSEMBLY",
-    kind: "invalid",
-    message:
-      "cannot start: this Node.js has no WebAssembly, which the HTTP interface needs; " +
-      "start it without --jitless, or without admin.enabled",
-    help: "Look at NODE_OPTIONS too. MQTT and the store need none: `--admin-port off` is enough.",
-  },
   failed: {
     code: "NODE_FAILED",
     kind: "internal",

@@ -68,7 +68,6 @@ export async function composeNode(
   assemble: Assemble,
   openDir: typeof openDataDir = openDataDir,
 ): Promise<RunningNode> {
-  checkWebAssembly(settings);
   const { clock, logger } = components;
   const startedMs = clock.elapsedMs();
   const closer = new Closer();
@@ -146,14 +145,6 @@ function served<T>(part: T | undefined): T {
   return part;
 }
 
-/**
- * Without it the first use of Node's `Request` or `Response` ends the process, by a
- * rejection that nobody can catch. @throws NODE_NO_WEBASSEMBLY.
- */
-function checkWebAssembly({ admin }: Settings): void {
-  if (admin.enabled && !("WebAssembly" in globalThis)) throw nodeErrors.noWebAssembly();
-}
-
 /** The HTTP interface is loaded only where there is to be one: it is a fifth of all modules. */
 async function openOperator(place: OperatorPlace, closer: Closer): Promise<Operated | undefined> {
   if (!place.settings.admin.enabled) return undefined;
@@ -190,11 +181,8 @@ type Failure = {
 };
 
 function createFailure(logger: Logger): Failure {
-  let reject: (error: CodedError) => void = () => undefined;
   let hasFailed = false;
-  const promise = new Promise<never>((_resolve, rejected) => {
-    reject = rejected;
-  });
+  const { promise, reject } = Promise.withResolvers<never>();
   promise.catch(() => undefined); // it is for those who look
   return {
     promise,

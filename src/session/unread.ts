@@ -30,10 +30,7 @@ export function createUnreadLook(
   return async ({ filter, shard, positionUs }) => {
     const leftMs = endMs - clock.elapsedMs();
     if (leftMs <= 0) return true;
-    let tell: (isUnread: boolean) => void = () => undefined;
-    const told = new Promise<boolean>((resolve) => {
-      tell = resolve;
-    });
+    const { promise: told, resolve: tell } = Promise.withResolvers<boolean>();
     /** Nothing above it was met; infinite behind a find. Readers are still told what was dropped. */
     let metUs = positionUs;
     const found = (number: ShardNumber): true => {

@@ -157,8 +157,7 @@ export class Checkpointer {
 
   #copyIfStuck(shard: Shard): void {
     const nowMs = this.#clock.elapsedMs();
-    const sinceMs = this.#dueSinceMs.get(shard) ?? nowMs;
-    this.#dueSinceMs.set(shard, sinceMs);
+    const sinceMs = this.#dueSinceMs.getOrInsert(shard, nowMs);
     const isStuck =
       shard.bytesSinceCheckpoint >= stuckBytesMax ||
       (nowMs - sinceMs >= stuckMsMax && shard.pinsLog);
@@ -198,8 +197,7 @@ export class Checkpointer {
     }
     const nowMs = this.#clock.elapsedMs();
     const loggedBytes = this.#log.counters.bytes;
-    const since = this.#dirtySince.get(shard) ?? { ms: nowMs, loggedBytes };
-    this.#dirtySince.set(shard, since);
+    const since = this.#dirtySince.getOrInsert(shard, { ms: nowMs, loggedBytes });
     const { bytesMax, ageMsMax } = this.#policy;
     if (shard.isAwaited || shard.bytesSinceCheckpoint >= bytesMax) return true;
     return (

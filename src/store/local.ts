@@ -74,10 +74,7 @@ export async function openLocalStore(options: LocalStoreOptions): Promise<Opened
   if (typeof dir !== "string" || dir === "") throw storeErrors.placeMissing();
   const components = componentsOf(options);
   const closer = new Closer();
-  let fail: (error: CodedError) => void = () => undefined;
-  const failed = new Promise<never>((_resolve, reject) => {
-    fail = reject;
-  });
+  const { promise: failed, reject: fail } = Promise.withResolvers<never>();
   failed.catch(() => undefined); // it is for those who look
   try {
     const store = await openInto(closer, dir, options, components, (error) => fail(asCoded(error)));

@@ -13,6 +13,7 @@ import { formatStamp } from "../../src/node/data-dir.ts";
 import { launcherPath, startBroker, startRefused } from "../support/broker-process.ts";
 import { runFlagstone } from "../support/command-line.ts";
 import { compilePreload } from "../support/preload.ts";
+import { pretendNode } from "../support/pretend-node.ts";
 import { withTemporaryFolder } from "../support/temporary-folder.ts";
 
 async function until(
@@ -168,16 +169,12 @@ describe("a refused start says why in a sentence and ends with", () => {
       expect(stderr).toContain('did you mean "inflightMax"?');
     }));
 
-  test("4: the HTTP interface, where Node has no WebAssembly", () =>
+  test("4: a Node.js that is too old", () =>
     withTemporaryFolder(async (dataDir) => {
-      const jitless = { dataDir, nodeArgs: ["--jitless"] };
-      const args = ["--admin-port", "0"];
-      const { exit, stderr } = await startRefused({ ...jitless, args });
+      const { exit, stderr } = await startRefused({ dataDir, nodeArgs: [pretendNode("24.9.0")] });
       expect(exit.code).toBe(4);
-      expect(stderr).toMatch(/no WebAssembly.*--jitless.*admin\.enabled/);
+      expect(stderr).toMatch(/^Flagstone needs Node.js 26 or newer; .*\n$/);
       expect(await readdir(dataDir)).toEqual([]);
-      await using broker = await startBroker({ ...jitless, args: ["--admin-port", "off"] });
-      await connack(broker.port);
     }));
 
   test("4: a data directory in use", () =>

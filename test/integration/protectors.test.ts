@@ -97,7 +97,7 @@ test("no probe, scrape, operator, login or question to a service breaks one", ()
     await operate(at);
     // V8's lines leave at the end of the process.
     await broker.stop();
-    // Node 24 breaks one itself, with the first Buffer that native code makes.
+    // Some releases of Node break one themselves, with the first Buffer that native code makes.
     const ofNode = await brokenBy('require("node:child_process").execSync("true")');
     expect(brokenIn(broker.output())).toEqual(ofNode);
   }));

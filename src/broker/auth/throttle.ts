@@ -205,8 +205,7 @@ export class LoginThrottle {
   }
 
   #gateOf(key: string): Gate {
-    const gate = this.#gates.get(key) ?? { key, underWayCount: 0, line: new Map() };
-    this.#gates.set(key, gate);
+    const gate = this.#gates.getOrInsert(key, { key, underWayCount: 0, line: new Map() });
     return gate;
   }
 

@@ -132,10 +132,7 @@ async function publishLines(
 ): Promise<void> {
   const underWay = new Set<Promise<void>>();
   let isRefused = false;
-  let refuse: (error: unknown) => void = () => undefined;
-  const refused = new Promise<never>((_resolve, reject) => {
-    refuse = reject;
-  });
+  const { promise: refused, reject: refuse } = Promise.withResolvers<never>();
   const send = (payload: Buffer): void => {
     const failed = (error: unknown): void => {
       isRefused = true;

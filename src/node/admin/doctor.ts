@@ -183,12 +183,10 @@ function listenerCheck({ listeners, admin }: Settings): Advice {
   };
 }
 
-const nodeMajorMin = 20;
-
+/** One that is too old does not get here. */
 function nodeVersionCheck(): Advice {
-  const major = Number(process.versions.node.split(".")[0]);
   const message = `Flagstone ${version} on Node.js ${process.versions.node}`;
-  return { name: "versions", state: major >= nodeMajorMin ? "ok" : "failed", message };
+  return { name: "versions", state: "ok", message };
 }
 
 async function ballastCheck({ dir, disk, settings }: Patient): Promise<Advice> {

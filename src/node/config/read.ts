@@ -24,8 +24,7 @@ export class Layer {
   readonly names = new Map<string, Map<string, Place>>();
 
   addName(mapPath: string, name: string, place: Place): void {
-    const names = this.names.get(mapPath) ?? new Map<string, Place>();
-    this.names.set(mapPath, names);
+    const names = this.names.getOrInsert(mapPath, new Map<string, Place>());
     if (!names.has(name)) names.set(name, place);
   }
 }

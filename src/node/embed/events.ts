@@ -34,8 +34,7 @@ export class EventHub {
   on<E extends BrokerEventName>(event: E, listener: BrokerListener<E>): Cancel {
     checkArgument("the event of broker.on", event, eventRule);
     checkArgument("the listener of broker.on", listener, rules.call);
-    const listeners = this.#listeners.get(event) ?? new Set();
-    this.#listeners.set(event, listeners);
+    const listeners = this.#listeners.getOrInsert(event, new Set());
     // Its own function each time: who listens twice hears twice, and ends one of the two.
     const own: AnyListener = (...facts) => listener(...(facts as unknown as BrokerEvents[E]));
     listeners.add(own);

@@ -109,8 +109,7 @@ export class HostJudge {
 
   #listOf(group: number, key: number): OpenOperation[] {
     const place = `${group}/${key}`;
-    const list = this.#operations.get(place) ?? [];
-    this.#operations.set(place, list);
+    const list = this.#operations.getOrInsert(place, []);
     return list;
   }
 }

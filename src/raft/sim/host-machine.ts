@@ -62,9 +62,7 @@ export class HostMachine implements StateMachine {
   }
 
   async install(head: SnapshotHead, pieces: AsyncIterable<Uint8Array>): Promise<void> {
-    const parts: Uint8Array[] = [];
-    for await (const piece of pieces) parts.push(piece);
-    const bytes = Buffer.concat(parts);
+    const bytes = Buffer.concat(await Array.fromAsync(pieces));
     if (bytes.length === 0) return;
     const number = (place: number): number => bytes.readUInt32BE(place * 4);
     const activeVersion = number(2);

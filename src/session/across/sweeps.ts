@@ -100,13 +100,12 @@ export class Sweeps {
         continue;
       }
       // Whoever led before may have left anything.
-      const led = this.#led.get(shard) ?? {
+      const led = this.#led.getOrInsertComputed(shard, () => ({
         sinceMs: nowMs,
         duesMs: [nowMs, ...this.#duesMs()],
         isBusy: false,
         marksMs: new Map(),
-      };
-      this.#led.set(shard, led);
+      }));
       if (gone > 0) led.duesMs.push(nowMs + this.#graceMs());
       if (!led.isBusy) void this.#sweep(shard, led, nowMs);
     }

@@ -13,7 +13,7 @@ import { type Page, pageBytesMax, pageBytesOf } from "./questions.ts";
 const recentBytesMax = 4 * 1024 * 1024;
 /** The object, its reference and its texts. */
 const ttvOverheadBytes = 256;
-/** Frames lie side by side, as they go in the order they came. In Node's pool each could keep a slab. */
+/** Frames lie side by side, as they go in the order they came. In Node's pool each keeps a slab. */
 const chunkBytes = 64 * 1024;
 
 export class RecentTtvs {

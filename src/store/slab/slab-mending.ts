@@ -221,9 +221,7 @@ async function restoreFromLog(
     if (!isOurs || isThere(streams.get(stream), ttv.timeUs)) return;
     // A stream that its topic does not lead to was learned anew: it cannot be placed there.
     if (lts.lookup(ttv.topic)?.stream !== stream) return;
-    const list = missing.get(stream) ?? [];
-    list.push({ ...ttv, frame: Buffer.from(ttv.frame) });
-    missing.set(stream, list);
+    missing.getOrInsert(stream, []).push({ ...ttv, frame: Buffer.from(ttv.frame) });
   });
   for (const [stream, ttvs] of missing) {
     const known = rowsOf(streams, stream);

@@ -17,6 +17,7 @@ import {
 import { delimiter, dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { expect, test } from "vitest";
+import { pretendNode } from "../../support/pretend-node.ts";
 import { withTemporaryFolder } from "../../support/temporary-folder.ts";
 
 const scripts = fileURLToPath(new URL("../../../scripts", import.meta.url));
@@ -276,11 +277,7 @@ test("a build that failed ends with its code and is tried again", () =>
 
 test("a Node.js that is too old is told so before anything is installed", () =>
   inProject(async (project) => {
-    const pretend = `Object.defineProperty(process, "versions", { value: { node: "18.20.1" } })`;
-    const { code, stderr } = await project.run(
-      "start.mjs",
-      `--import=data:text/javascript,${encodeURIComponent(pretend)}`,
-    ).done;
+    const { code, stderr } = await project.run("start.mjs", pretendNode("24.9.0")).done;
     expect(code).toBe(4);
     expect(stderr).toContain("Flagstone needs Node.js 26 or newer");
     expect(project.calls()).toEqual([]);

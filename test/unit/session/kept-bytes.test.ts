@@ -70,7 +70,7 @@ test("frames that fill their slabs are not copied again, until their neighbours 
   pass(5000);
   expect(waiting.every(({ frame }, at) => frame === frames[at])).toBe(true);
   const left = waiting.filter((_, at) => at % 100 === 50);
-  for (const message of waiting) if (!left.includes(message)) account.remove(message);
+  for (const message of all) if (!left.includes(message)) account.remove(message);
   pass(5000);
   expect(keptAlive(left)).toBe(left.length * 100);
 });

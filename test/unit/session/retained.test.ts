@@ -475,7 +475,7 @@ test("pages of filters that nothing matches count against the cache with the len
 });
 
 test("a page of one small message counts against the cache with the slab that it keeps", async () => {
-  const world = await World.start({ settings: { retainedCacheBytesMax: 100_000 } });
+  const world = await World.start({ settings: { retainedCacheBytesMax: 12 * Buffer.poolSize } });
   const retained = world.sessions.retained as RetainedStore;
   await world.publish("p", "t", "x", { retain: true });
   for (let countMax = 1; countMax <= 100; countMax++) {
