@@ -1,4 +1,4 @@
-// Acknowledged means durable, under Aedes: version 1.2 answers a QoS 1 publish before it hands the
+// Acknowledged means durable, under Aedes: by itself it answers a QoS 1 publish before it hands the
 // message to its persistence, and notes a QoS 2 publish before it queues it. This stores all that a
 // publish has to leave behind, in one entry, where Aedes asks whether the client may publish; the
 // calls that come later for the same message find it stored. Wills go the same way, and so keep their
@@ -7,9 +7,15 @@
 // A message is known again by the memory of its payload, which Aedes hands on as it is. Without
 // rights nothing is stored. A message whose later calls never come is delivered from its queues.
 
-import { systemClock } from "../base/index.ts";
+import { systemClock, unpooledCopy } from "../base/index.ts";
 import { aedesErrors } from "./errors.ts";
 import type { AedesBroker, AedesClient, AedesPacket, AuthorizePublish } from "./types.ts";
+import { noSlot, type Slot, takeSlot, windowLimitOf } from "./window.ts";
+
+/** Reason codes of a DISCONNECT (MQTT 5, 3.14.2.1). */
+const reasons = { unspecified: 0x80, receiveMaximumExceeded: 0x93 } as const;
+
+type Done = (error?: Error | null) => void;
 
 /** What was stored of a message; each mark is taken once. */
 export type Stored = {
@@ -84,48 +90,93 @@ export class EarlyStores {
         done(null);
         return;
       }
-      if (!this.#takeSlot(client, packet)) {
-        done(aedesErrors.windowFull({ client: client.id, limit: this.#broker.maxInflightInbound }));
-        return;
-      }
-      this.#storeEarly(client, packet).then(
-        () => this.#handOn(client, packet, done),
-        (failure: Error) => done(failure),
-      );
+      this.#admit(client, packet, done);
     });
   };
 
+  #admit(client: AedesClient, packet: AedesPacket, done: Done): void {
+    const broker = this.#broker;
+    const id = packet.qos === 2 && isAnswered(packet) ? packet.messageId : undefined;
+    // Its session may have ended, and an id left in the inbox would be a repeat to the next one.
+    if (id !== undefined && client.closed) {
+      done(null);
+      return;
+    }
+    const slot = id === undefined ? noSlot : takeSlot(broker, client, id);
+    if (slot === undefined) {
+      disconnect(client, packet, reasons.receiveMaximumExceeded);
+      done(aedesErrors.windowFull({ client: client.id, limit: windowLimitOf(broker, client) }));
+      return;
+    }
+    this.#storeEarly(client, packet, slot).then(
+      () => this.#handOn(client, packet, done),
+      (failure: Error) => {
+        slot.giveBack();
+        disconnect(client, packet, reasons.unspecified);
+        done(failure);
+      },
+    );
+  }
+
   /**
    * In a turn of its own, which Aedes takes by itself for a PUBACK: of two that it counts in one turn
-   * the second may be delivered first, and the first then not at all.
+   * the second may be delivered first, and the first then not at all. Aedes does not publish what it
+   * cannot acknowledge: for a client that has left while this was stored, that is done here.
    */
-  #handOn(client: AedesClient, packet: AedesPacket, done: (error?: Error | null) => void): void {
-    if (packet.qos !== 1 || !isAnswered(packet)) systemClock.soon(() => done(null));
-    else if (client.connected !== false || client.connecting) done(null);
-    // It has left while this was stored, and Aedes does not publish what it cannot acknowledge.
-    else systemClock.soon(() => this.#broker.publish?.(packet, client, done));
+  #handOn(client: AedesClient, packet: AedesPacket, done: Done): void {
+    const publish = (): void => this.#broker.publish?.(packet, client, done);
+    if (packet.qos === 1 && isAnswered(packet)) {
+      if (hasLeft(client)) systemClock.soon(publish);
+      else done(null);
+      return;
+    }
+    systemClock.soon(() => {
+      const stored = this.of(packet);
+      if (stored?.isInbound !== true || !client.closed) {
+        done(null);
+        return;
+      }
+      stored.isInbound = false;
+      publish();
+    });
   }
 
-  /**
-   * Aedes bounds unreleased QoS 2 publishes only behind this store. One that it refused there would be
-   * a duplicate when it comes again, and never reach who is connected: the slot is taken here.
-   */
-  #takeSlot(client: AedesClient, { qos, messageId }: AedesPacket): boolean {
-    const { maxInflightInbound: limit = 0 } = this.#broker;
-    const slots = (client as { _inboundInflight?: unknown })._inboundInflight;
-    if (qos !== 2 || messageId === undefined || limit <= 0 || !(slots instanceof Set)) return true;
-    if (slots.size >= limit && !slots.has(messageId)) return false;
-    slots.add(messageId);
-    return true;
-  }
-
-  async #storeEarly(client: AedesClient, packet: AedesPacket): Promise<void> {
+  async #storeEarly(client: AedesClient, packet: AedesPacket, slot: Slot): Promise<void> {
     // Memory of its own: the parser may give the same empty payload to several packets.
-    const payload = Buffer.from(packet.payload ?? "");
+    const { payload: given = "" } = packet;
+    const payload = unpooledCopy(typeof given === "string" ? Buffer.from(given) : given);
     packet.payload = payload;
-    const stored = await this.#store(client, packet);
+    noteExpiry(packet);
+    const stored = await this.#store(client, withoutWillDelay(packet));
+    slot.keep();
     if (stored !== undefined) this.#stored.set(payload, stored);
   }
+}
+
+function hasLeft({ connected, connecting, conn }: AedesClient): boolean {
+  return (connected === false && !connecting) || conn?.destroyed === true;
+}
+
+/**
+ * Aedes tells a client of MQTT 5 of any error that it is not authorized, and goes on with its next
+ * publish. This one is to be sent again, in its order.
+ */
+function disconnect(client: AedesClient, packet: AedesPacket, reasonCode: number): void {
+  if (client.version === 5 && isAnswered(packet)) client.disconnect?.({ reasonCode });
+}
+
+/** Aedes does so only when it publishes, and keeps a time that is there. */
+function noteExpiry(packet: AedesPacket): void {
+  const seconds = packet.properties?.messageExpiryInterval;
+  if (typeof seconds !== "number" || seconds <= 0) return;
+  packet.messageExpiry ??= Math.floor(systemClock.wallUs() / 1000) + seconds * 1000;
+}
+
+/** As Aedes publishes a will: a PUBLISH with this property is malformed. */
+function withoutWillDelay(packet: AedesPacket): AedesPacket {
+  if (packet.properties?.willDelayInterval === undefined) return packet;
+  const { willDelayInterval, ...properties } = packet.properties;
+  return { ...packet, properties };
 }
 
 /** A client's publish that is acknowledged; wills and the broker's own messages are not. */

@@ -11,7 +11,14 @@
 // behind the next messages. Nothing is read while more than `pendingMax` messages are with listeners.
 // What the broker would end the connection for is refused here: the client would send it for ever.
 
-import { type Cancel, type Clock, Queue, systemClock, toError } from "../base/index.ts";
+import {
+  type Cancel,
+  type Clock,
+  Queue,
+  systemClock,
+  toError,
+  unpooledCopy,
+} from "../base/index.ts";
 import {
   FilterTrie,
   parseTopicFilter,
@@ -38,9 +45,10 @@ export interface MqttBusClient {
     done: (error?: Error | null) => void,
   ): unknown;
   subscribe(
-    filters: Record<string, { readonly qos: 1 }> & { readonly resubscribe?: boolean },
+    filter: string,
     options: { readonly qos: 1 },
-    done: (error: Error | null) => void,
+    /** `granted` is empty where the client has not asked the broker. */
+    done: (error: Error | null, granted?: readonly unknown[]) => void,
   ): unknown;
   unsubscribe(filter: string, done: (error?: Error | null) => void): unknown;
   on(event: "connect" | "close" | "end", listener: () => void): unknown;
@@ -112,6 +120,8 @@ export class FlagstoneEmitter {
   readonly #pendingMax: number;
   readonly #held = new Map<string, Held>();
   readonly #trie = new FilterTrie<Held>();
+  /** The last unsubscribe of each filter, until it has ended. */
+  readonly #leaving = new Map<string, Promise<void>>();
   /** Own messages that are awaited back, by number. */
   readonly #awaited = new Map<number, Awaited>();
   /** What ends each call of `emit` that is not called back. */
@@ -198,9 +208,10 @@ export class FlagstoneEmitter {
       return this;
     }
     this.#held.delete(topic);
+    held.listeners.clear();
     this.#trie.remove(held.filter, held);
     // Not waited for: what still comes finds no listener, and a broker that is away holds up no close.
-    this.#client.unsubscribe(held.filter.text, () => undefined);
+    this.#unsubscribe(held.filter.text);
     this.#later(done);
     return this;
   }
@@ -283,15 +294,33 @@ export class FlagstoneEmitter {
 
   /** One request for all who wait; one that failed is made again for the next listener. */
   #subscribe(held: Held, done: Done): void {
-    if (held.waiting.push(done) > 1) return;
-    // Else the client does not ask for a filter that it has, though it is about to unsubscribe it.
-    const filters = Object.assign(
-      { [held.filter.text]: { qos: 1 as const } },
-      { resubscribe: true },
-    );
-    this.#client.subscribe(filters, { qos: 1 }, (error) => {
+    if (held.waiting.push(done) === 1) this.#ask(held);
+  }
+
+  /** The client does not ask for a filter that it has, though it is about to unsubscribe it. */
+  #ask(held: Held): void {
+    const { text } = held.filter;
+    const answer = (error: Error | null): void => {
       held.isGranted = !error;
       for (const tell of held.waiting.splice(0)) tell(error ?? undefined);
+    };
+    this.#client.subscribe(text, { qos: 1 }, (error, granted) => {
+      const leaving = granted?.length === 0 ? this.#leaving.get(text) : undefined;
+      if (leaving === undefined) {
+        answer(error);
+        return;
+      }
+      // Nobody would unsubscribe one that was given up meanwhile.
+      void leaving.then(() => (held.listeners.size > 0 ? this.#ask(held) : answer(null)));
+    });
+  }
+
+  #unsubscribe(filter: string): void {
+    const { promise, resolve } = Promise.withResolvers<void>();
+    this.#leaving.set(filter, promise);
+    this.#client.unsubscribe(filter, () => {
+      if (this.#leaving.get(filter) === promise) this.#leaving.delete(filter);
+      resolve();
     });
   }
 
@@ -306,7 +335,8 @@ export class FlagstoneEmitter {
     const limit = this.#client.serverProperties?.maximumPacketSize ?? this.#packetBytesMax;
     this.#packetBytesMax = limit;
     if (sizeBytes > limit) throw aedesErrors.messageTooLarge({ sizeBytes, limit });
-    return payload;
+    // It waits for as long as the broker is away.
+    return unpooledCopy(payload);
   }
 
   /** The result is to be called when the broker has the message. */

@@ -89,6 +89,15 @@ export class Inbox {
     return queuedPacket(packet, entry);
   }
 
+  /** Message ids of what a client has here, behind the calls for it that are under way. */
+  async listIds(client: string): Promise<number[]> {
+    await Promise.allSettled([this.#underWay.ended(client), this.#cleanings.lastOf(client)]);
+    const prefix = this.#state.keys.inbox(client);
+    return Array.fromAsync(this.#state.entries(prefix), ({ key }) =>
+      Number(key.slice(prefix.length)),
+    );
+  }
+
   /** @throws AEDES_PACKET_UNKNOWN. */
   remove(client: string, { messageId = 0 }: AedesPacket): Promise<void> {
     const key = this.#state.keys.inbound(client, messageId);

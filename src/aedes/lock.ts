@@ -42,6 +42,10 @@ export class TasksUnderWay {
     task.then(leave, leave);
   }
 
+  has(key: string): boolean {
+    return this.#tasks.get(key) !== undefined;
+  }
+
   /** Resolves when those that the key has now have ended. */
   ended(key: string): Promise<unknown> {
     return Promise.allSettled(this.#tasks.get(key) ?? []);

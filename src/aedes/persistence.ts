@@ -1,9 +1,9 @@
-// A persistence for Aedes 1.2 (aedes-persistence 11) on Flagstone's store: subscriptions, queues,
-// retained packets, wills and QoS 2 packets, all in one shard of `state`.
+// A persistence for Aedes 2.2 and 1.2 (aedes-persistence 11) on Flagstone's store: subscriptions,
+// queues, retained packets, wills and QoS 2 packets, all in one shard of `state`.
 //
 // Every promise resolves when its change is durable. Streams read page by page and are never ahead
-// of their reader by more than a page. What is queued for clients that never come back stays: Aedes
-// has no session expiry; `cleanSubscriptions` and a clean connect end it.
+// of their reader by more than a page. Sessions are ended by Aedes, whose timers are not kept here:
+// what is queued for a client that never comes back may stay for good.
 
 import { Readable } from "node:stream";
 import {
@@ -14,7 +14,7 @@ import {
   silentLogger,
   systemClock,
 } from "../base/index.ts";
-import type { MapWrite, Store } from "../store/index.ts";
+import type { MapEntry, MapWrite, Store } from "../store/index.ts";
 import {
   matches,
   parseTopicFilter,
@@ -27,6 +27,7 @@ import { demand } from "./arguments.ts";
 import { Bodies } from "./bodies.ts";
 import { EarlyStores, isAnswered, type Stored } from "./early.ts";
 import { aedesErrors } from "./errors.ts";
+import { watchHandshakes } from "./handshake.ts";
 import { Inbox } from "./inbox.ts";
 import { KeyedLock, Turns } from "./lock.ts";
 import { Queues } from "./queues.ts";
@@ -40,13 +41,14 @@ import type {
   AedesPacket,
   AedesSubscription,
 } from "./types.ts";
+import { restoreWindow } from "./window.ts";
 
 export type PersistenceOptions = {
   /** Several Aedes may use one store under different names. Default "default". */
   readonly name?: string;
   /**
    * `durable`: a publish is stored as a whole before Aedes acknowledges it, by way of its
-   * `authorizePublish`. `early`: as Aedes 1.2 does, which answers QoS 1 first.
+   * `authorizePublish`. `early`: as Aedes does by itself, which answers QoS 1 first.
    */
   readonly acks?: "durable" | "early";
   readonly logger?: Logger;
@@ -110,6 +112,7 @@ export class StorePersistence {
       await this.#state.open();
       await this.#subscriptions.load();
     }
+    watchHandshakes(broker);
     if (this.#acks === "early" || typeof broker.authorizePublish !== "function") return;
     this.#early = new EarlyStores(broker, (client, packet) => this.#storeEarly(client, packet));
   }
@@ -155,13 +158,26 @@ export class StorePersistence {
     const done: TopicFilter[] = [];
     for (const pattern of patterns) {
       const filter = parseTopicFilter(pattern, topicLimitsWidest);
-      for await (const { key, value } of this.#state.matching(prefix, pattern)) {
+      for await (const entry of this.#state.matching(prefix, pattern)) {
+        const { key, value } = entry;
         const words = splitTopic(key.slice(prefix.length));
         if (done.some((before) => matches(before, words))) continue;
         const packet = this.#readable(key, value);
-        if (packet !== undefined) yield packet;
+        if (packet === undefined) continue;
+        if (isExpired(packet)) await this.#deleteExpired(entry);
+        else yield packet;
       }
       done.push(filter);
+    }
+  }
+
+  /** Aedes would delete whatever the topic has by then, and a page may have been read long before. */
+  async #deleteExpired({ key, timeUs }: MapEntry): Promise<void> {
+    try {
+      await this.#state.write([{ key, value: undefined }], [{ key, timeUs }]);
+    } catch (error) {
+      // A newer one has taken its place, or another reader was first.
+      if (!isCodedError(error) || error.code !== "STORE_GUARD_FAILED") throw error;
     }
   }
 
@@ -195,7 +211,12 @@ export class StorePersistence {
     await this.#subscriptions.removeAll(client.id);
   }
 
+  /** Aedes asks when a client resumes its session, of which the window is a part. */
   async subscriptionsByClient(client: AedesClient): Promise<AedesSubscription[]> {
+    const broker = this.#broker;
+    if (broker?._inboundWindows?.has(client.id) === false) {
+      restoreWindow(broker, client.id, await this.#inbox.listIds(client.id));
+    }
     return this.#subscriptions.ofClient(client.id);
   }
 
@@ -400,6 +421,10 @@ export class StorePersistence {
     await this.#state.close(this.#components.clock ?? systemClock);
     await this.#components.close?.();
   }
+}
+
+function isExpired({ messageExpiry }: AedesPacket): boolean {
+  return messageExpiry !== undefined && messageExpiry * 1000 <= systemClock.wallUs();
 }
 
 function isAlive(brokers: Readonly<Record<string, unknown>>, id: string | undefined): boolean {

@@ -9,6 +9,7 @@
 import { createLru, isCodedError, type Logger } from "../base/index.ts";
 import { type MapWrite, mapKeyError } from "../store/index.ts";
 import type { Bodies } from "./bodies.ts";
+import { hasCleanStart } from "./handshake.ts";
 import { formatNumber } from "./keys.ts";
 import { KeyedLock, type Turn, Turns } from "./lock.ts";
 import { type IdClaim, MessageIds } from "./message-ids.ts";
@@ -32,6 +33,9 @@ const earlyBrokerId = "flagstone";
 
 /** Broker id of what a connection gets from its queue: its count is its order. No Aedes has it. */
 const placeBrokerId = "flagstone/#";
+
+/** What makes a publish its PUBREL, which may have none of its properties, and does not expire. */
+const asRelease = { cmd: "pubrel", dup: false, properties: undefined, messageExpiry: undefined };
 
 /** `isListed`: the name was only read from the queue, and may have been given again since. */
 type Place = { readonly order: number; readonly isListed?: true };
@@ -145,7 +149,7 @@ export class Queues {
     this.#sent.set(connection, sent);
     const order = await this.#noteOffer(connection, packet, sent);
     if (order === undefined) return false;
-    if (connection.connackSent !== false) return true;
+    if (connection.connackSent !== false || hasCleanStart(connection)) return true;
     // Nothing may come before the CONNACK. The queue is read behind it, and has this packet.
     sent.delete(order);
     return false;
@@ -182,7 +186,7 @@ export class Queues {
         if (entry === undefined || sent.has(order)) return undefined;
         sent.add(order);
         packet.messageId = entry.messageId ?? packet.messageId;
-        if (entry.kind === "release") Object.assign(packet, { cmd: "pubrel", dup: false });
+        if (entry.kind === "release") Object.assign(packet, asRelease);
         await this.#change(client, order, entry, packet, turn);
         return order;
       });

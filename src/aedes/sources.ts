@@ -182,7 +182,11 @@ async function* mongoItems(db: MongoDatabase, prefix: string): AsyncGenerator<Mi
 }
 
 function mongoPacket({ added, payload, ...fields }: MongoDocument): AedesPacket {
-  return { ...given(fields), payload: contentOf(payload) } as AedesPacket;
+  const packet = { ...given(fields), payload: contentOf(payload) } as AedesPacket;
+  if (packet.properties === undefined) return packet;
+  const properties = given(packet.properties);
+  properties.correlationData &&= contentOf(properties.correlationData);
+  return { ...packet, properties };
 }
 
 /** Payloads are BSON binaries, whose bytes are the first `position` of `buffer`. */

@@ -8,6 +8,7 @@ import type { Clock } from "../base/index.ts";
 import {
   isFullPage,
   type MapEntry,
+  type MapGuard,
   type MapShard,
   type MapWrite,
   mapPageBytesMax,
@@ -91,14 +92,14 @@ export class AedesState {
   }
 
   /** One entry of the log: all or nothing. Resolves when it is durable. */
-  write(writes: readonly MapWrite[]): Promise<void> {
+  write(writes: readonly MapWrite[], guards: readonly MapGuard[] = []): Promise<void> {
     if (this.#isClosed) return Promise.reject(aedesErrors.closed());
     const { numbers } = this.keys;
     const bound = writes.find(({ key }) => key === numbers)?.value;
     const done = new Promise<void>((resolve, reject) => {
       this.#shard.write(
         writes,
-        [],
+        guards,
         (error) => {
           if (error !== undefined) {
             reject(error);

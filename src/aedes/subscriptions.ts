@@ -1,7 +1,8 @@
 // Subscriptions of clients that may be away: in memory for matching, in the store for good.
 //
 // Invariants: memory follows the store, in the order of writes; a subscription at QoS 0 is kept for
-// its client but matches nothing, since nothing is queued for it.
+// its client but matches nothing, since nothing is queued for it. A client has none from the call of
+// `removeAll`: Aedes 2 ends a session without waiting, and empties its queue at the same moment.
 
 import { isCodedError, type Logger } from "../base/index.ts";
 import type { MapWrite } from "../store/index.ts";
@@ -11,6 +12,7 @@ import {
   type TopicFilter,
   topicLimitsWidest,
 } from "../topic/index.ts";
+import { TasksUnderWay } from "./lock.ts";
 import { decodeValue, encodeValue } from "./records.ts";
 import type { AedesState } from "./state.ts";
 import type { AedesMatch, AedesSubscription } from "./types.ts";
@@ -30,6 +32,8 @@ export class SubscriptionTable {
   readonly #byClient = new Map<string, Map<string, Held>>();
   /** By client: filters of the calls of `add` that are under way. */
   readonly #adding = new Map<string, Set<readonly string[]>>();
+  /** Calls of `removeAll`, by client. */
+  readonly #ending = new TasksUnderWay();
   readonly #trie = new FilterTrie<AedesMatch>();
 
   constructor(state: AedesState, logger: Logger) {
@@ -84,7 +88,9 @@ export class SubscriptionTable {
   }
 
   removeAll(clientId: string): Promise<void> {
-    return this.remove(clientId, [...this.#filtersOf(clientId)]);
+    const removed = this.remove(clientId, [...this.#filtersOf(clientId)]);
+    this.#ending.add(clientId, removed);
+    return removed;
   }
 
   /** With those that are being written: Aedes handles the packets of a client side by side. */
@@ -94,13 +100,16 @@ export class SubscriptionTable {
   }
 
   ofClient(clientId: string): AedesSubscription[] {
+    if (this.#ending.has(clientId)) return [];
     const held = this.#byClient.get(clientId)?.values() ?? [];
     return [...held].map(({ subscription }) => ({ ...subscription }));
   }
 
   matching(topic: string): AedesMatch[] {
     const found: AedesMatch[] = [];
-    this.#trie.match(topic, (match) => found.push({ ...match }));
+    this.#trie.match(topic, (match) => {
+      if (!this.#ending.has(match.clientId)) found.push({ ...match });
+    });
     return found;
   }
 
