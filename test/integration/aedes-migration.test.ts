@@ -146,7 +146,7 @@ type Streaming = new (
   (...args: unknown[]) => AsyncIterable<unknown>
 >;
 
-/** Aedes 1.2 wants streams where the package has iterators; its own wrapper makes callbacks besides. */
+/** Aedes wants streams where the package has iterators; its own wrapper makes callbacks besides. */
 function withStreams(Persistence: Streaming): new (options: object) => OldPersistence {
   const names = [
     "outgoingStream",

@@ -218,6 +218,24 @@ test("a mongodb database in its documented form is copied", async () => {
   await checkCopied(target);
 });
 
+test("correlation data comes out of mongodb as bytes", async () => {
+  const correlationData = { buffer: Buffer.from([1, 2, 0, 0]), position: 2 };
+  const retained = { topic: "r", payload: "p", properties: { correlationData, topicAlias: null } };
+  const database = {
+    collection: (name: string) => ({
+      find: () => ({
+        async *sort() {
+          if (name === "retained") yield retained;
+        },
+      }),
+    }),
+  };
+  const target = await openTarget();
+  await migrate(mongodb(database), target);
+  const [packet] = await target.createRetainedStream("r").toArray();
+  expect(packet.properties).toEqual({ correlationData: Buffer.from([1, 2]) });
+});
+
 test("a record that is no MessagePack is told with a code", () => {
   const invalid = "AEDES_MIGRATION_SOURCE_INVALID";
   const [, bytes] = fixture[0] as [string, string];
