@@ -124,7 +124,11 @@ export class EarlyStores {
    * cannot acknowledge: for a client that has left while this was stored, that is done here.
    */
   #handOn(client: AedesClient, packet: AedesPacket, done: Done): void {
-    const publish = (): void => this.#broker.publish?.(packet, client, done);
+    // Aedes is not told to go on: it has nothing more to read, and might publish this once more.
+    const published: Done = (error) => {
+      if (error) done(error);
+    };
+    const publish = (): void => this.#broker.publish?.(packet, client, published);
     if (packet.qos === 1 && isAnswered(packet)) {
       if (hasLeft(client)) systemClock.soon(publish);
       else done(null);

@@ -64,8 +64,8 @@ function subscribeAway(): Promise<void> {
 }
 
 /** Past the client, which therefore releases none of them. */
-function sendUnreleased({ client }: Watched, ids: readonly number[]): void {
-  const fields = { cmd: "publish", topic: "t", qos: 2, dup: false, retain: false } as const;
+function sendUnreleased({ client }: Watched, ids: readonly number[], qos: 1 | 2 = 2): void {
+  const fields = { cmd: "publish", topic: "t", qos, dup: false, retain: false } as const;
   const frames = ids.map((messageId) =>
     generate({ ...fields, messageId, payload: `${messageId}` }, client.options),
   );
@@ -190,18 +190,22 @@ test("a client with nothing but an unreleased publish has its session after a po
   expect((await connect(durable)).packets).toMatchObject([{ sessionPresent: true }]);
 });
 
-test("a publisher at QoS 2 that leaves before its PUBRECs is heard by who is connected", async () => {
-  const subscriber = await connect(away);
-  await subscriber.client.subscribeAsync("t", { qos: 2 });
-  const publisher = await connect(passing);
-  host.aedes.authorizePublish = (client, packet, done) => {
-    done(null);
-    if (packet.messageId === 3) client?.close();
-  };
-  sendUnreleased(publisher, [1, 2, 3]);
-  await expect.poll(() => textsOf(subscriber)).toEqual(["1", "2", "3"]);
-  await expect.poll(queued).toEqual([]);
-});
+for (const qos of [1, 2] as const) {
+  test(`a publisher at QoS ${qos} that is sent away before its answers is heard, and once`, async () => {
+    const subscriber = await connect(away);
+    await subscriber.client.subscribeAsync("t", { qos });
+    const publisher = await connect(passing);
+    host.aedes.authorizePublish = (client, { payload }, done) => {
+      done(null);
+      if (`${payload}` === "3") client?.disconnect({ reasonCode: 0x98 });
+    };
+    sendUnreleased(publisher, [1, 2, 3], qos);
+    await expect.poll(() => textsOf(subscriber)).toContain("3");
+    await (await connect(passing)).client.publishAsync("t", "last", { qos });
+    await expect.poll(() => textsOf(subscriber)).toEqual(["1", "2", "3", "last"]);
+    await expect.poll(queued).toEqual([]);
+  });
+}
 
 test("what cannot be stored is not answered as unauthorized: its client is disconnected", async () => {
   await subscribeAway();
