@@ -88,10 +88,11 @@ export class PlannedTask {
 
   constructor(clock: Clock, task: () => void) {
     this.#clock = clock;
-    this.#run = () => {
+    const run = (): void => {
       this.#isPlanned = false;
       task();
     };
+    this.#run = run;
   }
 
   get isPlanned(): boolean {

@@ -211,10 +211,12 @@ export class StagedConnection implements ByteConnection {
  */
 export function readBeforeReset(socket: net.Socket): void {
   const { _write: write, _writev: writev } = socket;
-  socket._write = (chunk, encoding, done) =>
+  const writeOne: typeof write = (chunk, encoding, done) =>
     write.call(socket, chunk, encoding, behindReads(socket, done));
-  if (writev)
-    socket._writev = (chunks, done) => writev.call(socket, chunks, behindReads(socket, done));
+  const writeMany: typeof writev = (chunks, done) =>
+    writev?.call(socket, chunks, behindReads(socket, done));
+  socket._write = writeOne;
+  if (writev) socket._writev = writeMany;
 }
 
 /** What Node has below a socket; below that of TLS it has another. */

@@ -61,6 +61,7 @@ const readBytes = 64 * 1024;
 /** Served together; half of those that one address may have before their login. */
 const crowdMax = 32;
 const crowdWaitMsMax = 2;
+const ignore = (): void => undefined;
 const handleCalls = ["useUserBuffer", "readStart", "readStop", "writeBuffer", "shutdown"] as const;
 
 /**
@@ -84,7 +85,7 @@ export function acceptHandles(server: net.Server, probeAfterMs: number, accept: 
   const areInherited = process.platform === "linux";
   if (areInherited) setOptions(listening);
   const arrived = gathering((handle) => {
-    if (!server.listening) return handle.close(() => undefined);
+    if (!server.listening) return handle.close(ignore);
     if (!areInherited) setOptions(handle);
     const connection = new HandleConnection(handle, shared);
     connection.serve(accept(connection));
@@ -159,8 +160,9 @@ class HandleConnection implements ByteConnection {
   serve(handlers: ConnectionHandlers): void {
     this.#handlers = handlers;
     if (this.#state === "closed") return;
-    // What it returned would be the next buffer.
-    this.#handle.onread = () => void this.#read();
+    // What it returned would be the next buffer. Named first, so that it is made young (decision 053).
+    const onRead = (): void => void this.#read();
+    this.#handle.onread = onRead;
     this.#handle.useUserBuffer(this.#shared.readBuffer);
     this.#closeOn(this.#handle.readStart());
   }
@@ -197,7 +199,7 @@ class HandleConnection implements ByteConnection {
     this.#state = "ended";
     const request = new this.#shared.streams.ShutdownWrap();
     // It fails where the peer has gone, which the next read or write tells.
-    request.oncomplete = () => undefined;
+    request.oncomplete = ignore;
     this.#handle.shutdown(request);
   }
 
@@ -251,7 +253,7 @@ class HandleConnection implements ByteConnection {
     this.unsentBytes += bytes.length;
     // Nothing else keeps them from the garbage collector.
     request.bytes = bytes;
-    request.oncomplete = (errno) => {
+    const onWritten = (errno: number): void => {
       if (errno !== 0) return this.#writeFailed(errno);
       if (this.#state === "closed") return;
       this.unsentBytes -= bytes.length;
@@ -259,6 +261,7 @@ class HandleConnection implements ByteConnection {
       if (this.#state === "ended by peer") this.#close(undefined);
       else this.#handlers?.onDrain();
     };
+    request.oncomplete = onWritten;
   }
 
   #writeFailed(errno: number): void {

@@ -164,7 +164,8 @@ class Door {
       this.#enterWebSocket(socket, staged, told);
       return;
     }
-    staged.onAdmitted = () => this.#tls?.admit(socket);
+    const admit = () => this.#tls?.admit(socket);
+    staged.onAdmitted = admit;
     this.#tls.handle(socket, {
       done: (secure, certificate = told) => {
         if (this.#webSocket === undefined) {

@@ -95,7 +95,7 @@ class Hearing {
       if (client.holdNoMore()) this.#cancel = clock.schedule(msMax * heldShare, () => this.#end());
       else this.#end();
     });
-    client.onReadable = (isFlowing) => this.plan(isFlowing);
+    client.onReadable = this.plan.bind(this);
   }
 
   plan(isFlowing = false): void {

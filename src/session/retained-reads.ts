@@ -45,10 +45,11 @@ export class ReadLine<T> {
       const waiter = { resolve, reject };
       read.waiters.add(waiter);
       if (asker === undefined) return;
-      asker.release = () => {
+      const release = (): void => {
         read.waiters.delete(waiter);
         if (read.waiters.size === 0 && this.#waiting.delete(read)) read.over?.();
       };
+      asker.release = release;
     });
   }
 

@@ -189,10 +189,12 @@ export class StateWriter {
       this.#failing = error !== undefined && !isCodedError(error, "STORE_GUARD_FAILED");
       done(error, timeUs);
     };
-    this.#begin = () => {
+    // Named first: assigned at once it would be made old, and keep each write alive (decision 053).
+    const begin = (): void => {
       this.#begin = undefined;
       this.#shard.write(writes, guards, written, "admitted");
     };
+    this.#begin = begin;
     this.#pump.run();
   }
 }

@@ -539,7 +539,8 @@ export class Across {
 
 function overtaken(coming: Coming): Promise<undefined> {
   return new Promise((resolve) => {
-    coming.onOvertaken = () => resolve(undefined);
-    if (coming.isOvertaken) resolve(undefined);
+    const tell = (): void => resolve(undefined);
+    coming.onOvertaken = tell;
+    if (coming.isOvertaken) tell();
   });
 }
