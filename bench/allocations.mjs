@@ -54,14 +54,14 @@ const scenarios = [
     args: ["pubsub", "-q", "2", "-c", "0", ...four],
     fan: 4,
     bytesMax: 3600,
-    survivingMax: 1000,
+    survivingMax: 200,
   },
   {
     name: "qos2-both",
     args: ["pubsub", "-q", "2", "-c", "0", "--pubclean", "0", ...four],
     fan: 4,
     bytesMax: 4600,
-    survivingMax: 450,
+    survivingMax: 200,
   },
   // By connection, from its accept to its close.
   { name: "connect", args: ["connect"], countFlag: "-S", fan: 100, bytesMax: 24_000 },
@@ -91,7 +91,7 @@ class HeapTrace extends EventEmitter {
   }
 }
 
-/** The trace counts by collections, of up to 16 MiB each: so a run begins and ends with one. */
+/** The trace counts by collections, of many MiB each: so a run begins and ends with one. */
 async function collect(broker, trace) {
   process.kill(broker.pid, "SIGURG");
   await once(trace, "collected", { signal: AbortSignal.timeout(60_000) });

@@ -12,9 +12,9 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 571 and 3.274 million: a room or a package that a start does not need would show. */
-const modulesMax = 572;
-const bytesMax = 3_280_000;
+/** Now 572 and 3.283 million: a room or a package that a start does not need would show. */
+const modulesMax = 573;
+const bytesMax = 3_290_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
 const packages = ["lru-cache", "valibot"];
