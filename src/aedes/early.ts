@@ -7,13 +7,13 @@
 // A message is known again by the memory of its payload, which Aedes hands on as it is. Without
 // rights nothing is stored. A message whose later calls never come is delivered from its queues.
 
-import { systemClock, unpooledCopy } from "../base/index.ts";
+import { isCodedError, systemClock, unpooledCopy } from "../base/index.ts";
 import { aedesErrors } from "./errors.ts";
 import type { AedesBroker, AedesClient, AedesPacket, AuthorizePublish } from "./types.ts";
 import { noSlot, type Slot, takeSlot, windowLimitOf } from "./window.ts";
 
 /** Reason codes of a DISCONNECT (MQTT 5, 3.14.2.1). */
-const reasons = { unspecified: 0x80, receiveMaximumExceeded: 0x93 } as const;
+const reasons = { unspecified: 0x80, receiveMaximumExceeded: 0x93, tooLarge: 0x95 } as const;
 
 type Done = (error?: Error | null) => void;
 
@@ -112,7 +112,8 @@ export class EarlyStores {
       () => this.#handOn(client, packet, done),
       (failure: Error) => {
         slot.giveBack();
-        disconnect(client, packet, reasons.unspecified);
+        const isTooLarge = isCodedError(failure, "STORE_ENTRY_TOO_LARGE");
+        disconnect(client, packet, isTooLarge ? reasons.tooLarge : reasons.unspecified);
         done(failure);
       },
     );

@@ -175,6 +175,8 @@ export class FlagstoneEmitter {
     const known = this.#held.get(topic);
     if (known !== undefined) {
       known.listeners.add(listener);
+      // Its request has failed, and the client takes it for one that it has.
+      if (!known.isGranted && known.waiting.length === 0) this.#unsubscribe(known.filter.text);
       if (known.isGranted) this.#later(done);
       else this.#subscribe(known, done);
       return this;

@@ -214,7 +214,9 @@ export class StorePersistence {
   /** Aedes asks when a client resumes its session, of which the window is a part. */
   async subscriptionsByClient(client: AedesClient): Promise<AedesSubscription[]> {
     const broker = this.#broker;
-    if (broker?._inboundWindows?.has(client.id) === false) {
+    // The inbox of a clean connection that is being taken over ends with that.
+    const isOfClean = broker?.clients?.[client.id]?.clean === true;
+    if (broker?._inboundWindows?.has(client.id) === false && !isOfClean) {
       restoreWindow(broker, client.id, await this.#inbox.listIds(client.id));
     }
     return this.#subscriptions.ofClient(client.id);
@@ -334,7 +336,8 @@ export class StorePersistence {
     const store = async (writes: MapWrite[]): Promise<Stored> => {
       if (isRetained) writes.push(this.#retainedWrite(packet));
       const receivers = this.#subscriptions.matching(packet.topic ?? "");
-      const clients = receivers.map(({ clientId }) => clientId);
+      const isWanted = ({ clientId, nl }: AedesMatch) => !nl || clientId !== client.id;
+      const clients = receivers.filter(isWanted).map(({ clientId }) => clientId);
       const orders = await this.#queues.enqueue(clients, packet, writes);
       return { isRetained, isInbound, orders };
     };

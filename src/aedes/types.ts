@@ -84,6 +84,8 @@ export type AedesBroker = {
   id: string;
   readonly version?: string;
   counter?: number;
+  /** Those that are connected, by id. */
+  readonly clients?: Readonly<Record<string, AedesClient | undefined>>;
   /** QoS 2 publishes of a client that are not released; 0: any number. */
   maxInflightInbound?: number;
   /** Takes its place for clients of MQTT 5, unless it is 0. */

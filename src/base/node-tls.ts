@@ -63,7 +63,7 @@ export class TlsDoor {
     this.#server.on("tlsClientError", (error, socket) => {
       // Node has closed one whose certificate it refuses: that has no key any more.
       const { authorizationError: fault, _parent = {} } = socket as Secure;
-      if (fault) this.#bySocket.get(_parent)?.failed(String(fault));
+      if (fault) this.#bySocket.get(_parent)?.failed(refusalOf(String(fault)));
       else this.#take(socket)?.failed(reasonOf(error));
       socket.destroy();
     });
@@ -180,6 +180,12 @@ function alternativeNames(text: string): string[] {
     const value = item.slice(item.indexOf(":") + 1);
     return /^$|^<|"/.test(value) ? [] : [value];
   });
+}
+
+/** Node has no name for what OpenSSL's security level refuses. */
+function refusalOf(code: string): string {
+  if (code !== "UNSPECIFIED") return code;
+  return "the client's certificate is refused; has it or its authority a key below 2048 bits of RSA?";
 }
 
 function reasonOf(error: Error): string {

@@ -139,6 +139,8 @@ export class WebSocketDoor {
     socket.removeAllListeners("data");
     const waiting = this.#waiting.get(socket);
     if (waiting === undefined) {
+      // For such a request Node hands over a stream of its own.
+      this.#waiting.get(request.socket)?.upgrade.failed("an upgrade with a body");
       socket.destroy();
       return;
     }

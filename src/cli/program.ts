@@ -108,7 +108,9 @@ function bare(name: string, summary: string, io: Io): Commander {
   commander.configureOutput({
     writeOut: (text) => io.out(text),
     writeErr: (text) => complain(text, io),
-    outputError: (text, write) => write(text.replace(/^error: /, "")),
+    // Arguments that are too many are not repeated: one may be a password.
+    outputError: (text, write) =>
+      write(text.replace(/^error: /, "").replace(/^(too many arguments.*? got \d+): .*/s, "$1.\n")),
   });
   return commander;
 }

@@ -1,7 +1,6 @@
 // Certificates of listeners as an operator hears of them: an alarm from a fortnight before the end on,
 // and a line of the doctor, who reads the files and so needs no running node.
 
-import { createSecureContext } from "node:tls";
 import type { Doctor } from "../../admin/index.ts";
 import { toError } from "../../base/index.ts";
 import type { Alarm } from "../../store/index.ts";
@@ -62,10 +61,7 @@ export async function certificateCheck({ listeners }: Settings, nowMs: number): 
   for (const [listener, { type, tls }] of Object.entries(listeners)) {
     if (type !== "tls" && type !== "wss") continue;
     try {
-      const { cert, key, ca } = await readMaterial(tls);
-      found.push({ listener, expiresMs: checkedExpiryMs(tls, { cert, key, ca }) });
-      // What TLS itself does not take: a key that is too weak.
-      createSecureContext({ cert, key, ...(ca === undefined ? {} : { ca }) });
+      found.push({ listener, expiresMs: checkedExpiryMs(tls, await readMaterial(tls)) });
     } catch (error) {
       return { name, state: "failed", message: `listener ${listener}: ${toError(error).message}` };
     }

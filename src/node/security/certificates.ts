@@ -183,6 +183,9 @@ export function checkedExpiryMs(tls: Tls, { cert, key, ca }: TlsMaterial): numbe
     throw unreadable(tls.key, `it is not the key of ${tls.cert}`);
   }
   if (ca !== undefined) certificatesIn(tls.clientCa, ca);
+  // A key that is too weak, say. Loaded only where there is a certificate.
+  const { createSecureContext } = process.getBuiltinModule("node:tls");
+  readable(tls.cert, "TLS does not take it", () => createSecureContext({ cert, key }));
   return Math.min(...chain.map(({ validTo }) => Date.parse(validTo)));
 }
 

@@ -11,6 +11,9 @@ type Member = Pick<Settings["cluster"], "node" | "tls">;
 
 const purposes = { servers: "1.3.6.1.5.5.7.3.1", clients: "1.3.6.1.5.5.7.3.2" };
 
+/** Of RSA and DSA, at OpenSSL's security level 2, which is Node's. */
+const modulusBitsMin = 2048;
+
 /** In sentences; none for a good one. REQUIRES: the material is of `readMemberMaterial`. */
 export function memberCertificateFaults(
   { node, tls }: Member,
@@ -27,8 +30,14 @@ export function memberCertificateFaults(
     faults.push(`is not signed by the authority in "${tls.ca}", or that file lacks its root`);
   } else if (!leadsToRoot(own, current, authorities)) {
     faults.push("is signed by an authority whose own certificate is not valid now");
+  } else if (!leadsToRoot(own, current.filter(isStrong), authorities)) {
+    faults.push(`is signed by an authority whose key has fewer than ${modulusBitsMin} bits`);
   }
   return faults.flatMap((fault) => (fault ? [`the certificate in "${tls.cert}" ${fault}`] : []));
+}
+
+function isStrong({ publicKey }: X509Certificate): boolean {
+  return (publicKey.asymmetricKeyDetails?.modulusLength ?? modulusBitsMin) >= modulusBitsMin;
 }
 
 function timeFault({ validFrom, validTo }: X509Certificate, nowMs: number): string | undefined {

@@ -369,3 +369,23 @@ test("a close ends also while messages are sent anew", async () => {
   });
   expect(await Promise.all(emitted)).toEqual([undefined, undefined]);
 });
+
+test("a filter whose SUBSCRIBE was lost with the connection is asked for by the next listener", async () => {
+  const session = { clientId: "lost", clean: false, properties: { sessionExpiryInterval: 60 } };
+  const client = await mqtt.connectAsync(broker.url, { protocolVersion: 5, ...session });
+  clients.push(client);
+  const emitter = new FlagstoneEmitter(client, { id: "lost", prefix: "lost" });
+  let heard = 0;
+  client.stream.cork();
+  const lost = listen(emitter, "a", (_message, done) => done());
+  await cut(client);
+  expect(await lost).toBeInstanceOf(Error);
+  const listening = listen(emitter, "a", (_message, done) => {
+    heard++;
+    done();
+  });
+  client.reconnect();
+  expect(await listening).toBeUndefined();
+  await emit(emitter, "a");
+  expect(heard).toBe(1);
+});

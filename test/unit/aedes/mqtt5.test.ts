@@ -273,3 +273,31 @@ test("a Clean Start discards the old queue, and not what the program sends befor
   await expect.poll(() => textsOf(fresh)).toEqual(["welcome"]);
   await expect.poll(queued).toEqual([]);
 });
+
+test("who takes over a clean connection with an unreleased publish has no session", async () => {
+  await subscribeAway();
+  sendUnreleased(await connect(passing), [1]);
+  await expect.poll(queued).toEqual(["1"]);
+  const { packets } = await connect({ ...away, clientId: "p" });
+  expect(packets[0]).toMatchObject({ cmd: "connack", sessionPresent: false });
+});
+
+test("with No Local nothing is queued for the publisher, who may be gone by then", async () => {
+  const own = await connect(away);
+  await own.client.subscribeAsync("t", { qos: 1, nl: true });
+  await host.persistence.addSubscriptions({ id: "other" }, [{ topic: "t", qos: 1 }]);
+  sendUnreleased(own, [1], 1);
+  own.client.stream.end();
+  await expect
+    .poll(() => host.persistence.outgoingStream({ id: "other" }).toArray())
+    .not.toEqual([]);
+  expect(await queued()).toEqual([]);
+});
+
+test("a publish that is too large for the store is told so", async () => {
+  await subscribeAway();
+  const publisher = await connect(passing);
+  publisher.client.publish("t", Buffer.alloc(9 * 1024 * 1024), { qos: 1 });
+  await closeOf(publisher);
+  expect(publisher.packets.at(-1)).toMatchObject({ cmd: "disconnect", reasonCode: 0x95 });
+});

@@ -17,7 +17,7 @@ import {
 import { departuresPerTurnMax } from "../../../src/base/node-departures.ts";
 import { Hellos, hellosMsMax } from "../../../src/base/node-hellos.ts";
 import { turnCounters } from "../../../src/base/node-turn.ts";
-import { authority, server } from "../../support/certificates.ts";
+import { authority, server, weak } from "../../support/certificates.ts";
 
 const nothing = (): void => undefined;
 const secure: ListenOptions = {
@@ -181,6 +181,19 @@ test("TLS 1.2 is not negotiated a second time", async () => {
   expect(outcome).toMatchObject({ code: "ERR_SSL_NO_RENEGOTIATION" });
 });
 
+test("a client whose key is too weak is refused with a hint at that", async () => {
+  const material = { ...secure.tls!.material, ca: weak.cert };
+  const { socket, seen } = await dial({
+    tls: { ...secure.tls!, material, clientCertificate: "required" },
+  });
+  const options = { ...weak, socket, ca: authority, ciphers: "DEFAULT@SECLEVEL=1" };
+  tls
+    .connect(options)
+    .on("error", () => undefined)
+    .resume();
+  await expect.poll(() => seen.refused).toEqual([expect.stringContaining("below 2048 bits")]);
+});
+
 test("requests of HTTP without end are cut, and few of them answered", async () => {
   const { socket, seen } = await dial({ webSocket });
   socket.resume().write("GET / HTTP/1.1\r\nHost: x\r\nExpect: x\r\n\r\n".repeat(10_000));
@@ -194,6 +207,14 @@ test("of the requests before an upgrade only the first is parsed", async () => {
   socket.resume().write("GET / HTTP/1.1\r\nHost: x\r\n\r\n".repeat(400));
   await once(socket, "close");
   expect(seen.refused).toEqual(["WebSocket: plain HTTP"]);
+});
+
+test("an upgrade that announces a body is refused, and told", async () => {
+  const { socket, seen } = await dial({ webSocket });
+  const headers = "Host: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 5";
+  socket.resume().write(`GET /mqtt HTTP/1.1\r\n${headers}\r\n\r\n`);
+  await once(socket, "close");
+  expect(seen.refused).toEqual(["WebSocket: an upgrade with a body"]);
 });
 
 test("a message that comes in one read with the upgrade is not lost", async () => {

@@ -38,6 +38,12 @@ test("--help names every command and two lines to copy", async () => {
   expect(out).toContain("  flagstone start --data ./data --port 1883\n");
 });
 
+test("an argument too many is not repeated: it may be a password", async () => {
+  const { exit, error } = await cli("user", "add", "ann", "hunter2");
+  expect([exit, error]).toEqual([2, expect.stringContaining("too many arguments")]);
+  expect(error).not.toContain("hunter2");
+});
+
 test("no command at all is a usage error that shows the help", async () => {
   const { exit, out } = await cli();
   expect(exit).toBe(2);

@@ -11,10 +11,16 @@ import {
 } from "../../../src/base/index.ts";
 import { memberNetwork } from "../../../src/node/cluster/settings.ts";
 import type { Settings } from "../../../src/node/config/keys.ts";
-import { CertificateWatch } from "../../../src/node/security/certificates.ts";
+import { CertificateWatch, checkedExpiryMs } from "../../../src/node/security/certificates.ts";
 import { memberCertificateFaults } from "../../../src/node/security/member-certificate.ts";
 import type { NamedConnection } from "../../../src/raft/host/stream-transport.ts";
-import { alice, authority as ofListeners, server } from "../../support/certificates.ts";
+import {
+  alice,
+  authority as ofListeners,
+  server,
+  signedByWeak,
+  weak,
+} from "../../support/certificates.ts";
 import {
   authority,
   node1Certificate,
@@ -47,6 +53,13 @@ test.each([
   ["is not valid for servers", { node: "alice", cert: alice.cert, ca: ofListeners }],
 ])("a certificate that members would refuse is told: %s", (said, other) => {
   expect(faultsOf(other)[0]).toContain(`the certificate in "own.pem" ${said}`);
+});
+
+test("a key that is too weak is told, be it the member's or its authority's", () => {
+  const tls = { cert: "own.pem", key: "own.key", clientCa: "" };
+  expect(() => checkedExpiryMs(tls, { ...weak, ca: undefined })).toThrow(/own\.pem.*key too small/);
+  const [fault] = faultsOf({ cert: signedByWeak, ca: weak.cert });
+  expect(fault).toContain("an authority whose key has fewer than 2048 bits");
 });
 
 /** `node1`'s files, as the member `node`. */
