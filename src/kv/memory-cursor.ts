@@ -3,7 +3,7 @@
 // `#next` is where the walk stands: the place of the next entry forwards; backwards the place after
 // it, so that the end of the range is an ordinary place. Entries are copied for the caller.
 
-import { asBuffer } from "../base/index.ts";
+import { asBuffer, unpooledCopy } from "../base/index.ts";
 import { type KvCursor, type KvEntry, type KvRange, kvErrors } from "./kv.ts";
 import { boundsOf, type KvBounds } from "./range.ts";
 import { compareKeys, type Place, type SortedView } from "./sorted-map.ts";
@@ -64,7 +64,7 @@ export class SortedWalk {
     while (entries.length < countMax && sizeBytes < cursorBytes) {
       const entry = this.#isReverse ? this.#stepBack() : this.#stepOn();
       if (entry === undefined) break;
-      entries.push([copyOf(entry[0]), copyOf(entry[1])]);
+      entries.push([unpooledCopy(entry[0]), unpooledCopy(entry[1])]);
       sizeBytes += entry[0].length + entry[1].length;
     }
     return entries;
@@ -104,11 +104,4 @@ export class SortedWalk {
     if (gte !== undefined && compareKeys(key, gte) < 0) return false;
     return lt === undefined || compareKeys(key, lt) < 0;
   }
-}
-
-/** As `Buffer.from`, which first asks what it was given, at more cost than a short copy. */
-export function copyOf(bytes: Uint8Array): Buffer {
-  const copy = Buffer.allocUnsafe(bytes.length);
-  copy.set(bytes);
-  return copy;
 }

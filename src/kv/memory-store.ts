@@ -4,10 +4,10 @@
 // write that finds it full, and waits for the table of the one before, as in LevelDB; a write that
 // failed or was cut off is in doubt until the store is opened again.
 
-import { assert, type SimCalls } from "../base/index.ts";
+import { assert, type SimCalls, unpooledCopy } from "../base/index.ts";
 import { type Kv, type KvBatch, type KvCursor, type KvRange, kvErrors } from "./kv.ts";
 import { applyAll, type LevelBatch, type LevelModel, type LevelOperation } from "./level-model.ts";
-import { copyOf, MemoryCursor, SortedWalk } from "./memory-cursor.ts";
+import { MemoryCursor, SortedWalk } from "./memory-cursor.ts";
 import { boundsOf } from "./range.ts";
 import type { SortedMap } from "./sorted-map.ts";
 import { WriteQueue } from "./writes.ts";
@@ -188,7 +188,7 @@ export class MemoryKv implements Kv {
 
   #valueOf(key: Uint8Array): Buffer | undefined {
     const value = this.#store.visible.get(key);
-    return value === undefined ? undefined : copyOf(value);
+    return value === undefined ? undefined : unpooledCopy(value);
   }
 
   #flushed(): Promise<void> {
@@ -235,11 +235,11 @@ class MemoryBatch implements KvBatch {
   }
 
   put(key: Uint8Array, value: Uint8Array): this {
-    return this.#add({ key: copyOf(key), value: copyOf(value) });
+    return this.#add({ key: unpooledCopy(key), value: unpooledCopy(value) });
   }
 
   delete(key: Uint8Array): this {
-    return this.#add({ key: copyOf(key), value: undefined });
+    return this.#add({ key: unpooledCopy(key), value: undefined });
   }
 
   write(options: { readonly sync?: boolean } = {}): Promise<void> {

@@ -9,7 +9,7 @@
 // cannot be written stays behind. It may be all that is left one day: as long as it is, the log goes
 // back to it (`releasableIndex`), and the folders that it names stay (`isCopied`).
 
-import { ByteReader, ByteWriter, crc32, joinPath } from "../base/index.ts";
+import { ByteReader, ByteWriter, crc32, joinPath, unpooledCopy } from "../base/index.ts";
 import type { KvBatch, KvEntry } from "../kv/index.ts";
 import type { CopyPlace } from "./copy-file.ts";
 import type { DurableKv } from "./durable-kv.ts";
@@ -183,7 +183,7 @@ export class ShardStore {
     for (const [key, value] of changes) {
       if (!factPrefixes.includes(key.charCodeAt(0))) continue;
       if (value === undefined) this.#facts.delete(key);
-      else this.#facts.set(key, value);
+      else this.#facts.set(key, unpooledCopy(value));
     }
     await this.writeCopy();
   }

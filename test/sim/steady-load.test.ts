@@ -34,7 +34,7 @@ function heldBytes(): number {
   collectGarbage();
   collectGarbage();
   return getHeapSpaceStatistics()
-    .filter((space) => !space.space_name.startsWith("code"))
+    .filter((space) => !/^(code|trusted)/.test(space.space_name))
     .reduce((sum, space) => sum + space.space_used_size, process.memoryUsage().arrayBuffers);
 }
 
