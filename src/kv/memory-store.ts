@@ -212,7 +212,7 @@ export class MemoryKv implements Kv {
 
 /** A store that was made anew under the same path, or has lost entries, is another one. */
 export function proofOf(store: MemoryStore): Buffer {
-  return Buffer.from([store.incarnation & 0xff]);
+  return Buffer.alloc(1, store.incarnation & 0xff);
 }
 
 /** What the dead wait for: code of a process that was killed may run on to its next call. */

@@ -7,6 +7,7 @@
 import type { Ttv, TtvRef } from "../store/index.ts";
 import type { SessionContext } from "./context.ts";
 import type { CollectedChanges, InFlightTable } from "./core/in-flight.ts";
+import { leavePool } from "./core/kept-message.ts";
 import { type InFlightSource, retainedSource } from "./core/records.ts";
 
 /** A copy of so much weighs about as much as a reference with its key: it is never spared. */
@@ -23,7 +24,10 @@ export function hasRoomForRetained({ store }: SessionContext, table: InFlightTab
 /** Of a retained message that a durable session is sent. */
 export function sourceOfRetained(context: SessionContext, message: Ttv): InFlightSource {
   const isLarge = message.frame.length > context.settings.retainedCopyBytesMax;
-  return isLarge && context.retainedRefs() ? retainedSource(message) : { kind: "copy", message };
+  if (isLarge && context.retainedRefs()) return retainedSource(message);
+  // It stays for as long as its client does not answer.
+  if (message.qos > 0) leavePool(message);
+  return { kind: "copy", message };
 }
 
 /** Of records that are written now: the last room of quota or volume is not for copies. */

@@ -29,7 +29,7 @@ export function keepMessage(message: Ttv | RunMessage): Ttv {
   return kept;
 }
 
-/** Gives its frame memory of its own, for all who share it. REQUIRES: it came from `keepMessage`. */
+/** Gives its frame memory of its own, for all who share it. REQUIRES: it is kept, not lent. */
 export function leavePool(message: { frame: Buffer }): void {
   const { frame } = message;
   if (frame.buffer.byteLength > frame.length) message.frame = unpooledCopy(frame);

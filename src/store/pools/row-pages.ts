@@ -10,7 +10,7 @@ import { firstAfter } from "../core/by-time.ts";
 import type { BlockRow } from "../layout/index-row.ts";
 
 type Page = { readonly afterUs: number; readonly rows: readonly BlockRow[] };
-type Held = { readonly sizeBytes: number; readonly drop: () => void };
+type Held = { readonly owner: RowPages; readonly sizeBytes: number; readonly drop: () => void };
 
 /** Some 20,000 rows, which lead to five million TTVs. */
 const bytesMaxDefault = 24 * 1024 * 1024;
@@ -35,6 +35,15 @@ export class RowPageBudget {
       oldest.drop();
       this.#freeBytes += oldest.sizeBytes;
       this.#counters.rowPagesEvicted++;
+    }
+  }
+
+  /** Goes through the pages of all slabs. */
+  release(owner: RowPages): void {
+    for (let left = this.#held.size; left > 0; left--) {
+      const page = this.#held.shift() as Held;
+      if (page.owner === owner) this.#freeBytes += page.sizeBytes;
+      else this.#held.push(page);
     }
   }
 }
@@ -94,6 +103,7 @@ export class RowPages {
     pages.splice(firstAfter(pages, afterUs, beginOf), 0, page);
     byStream.set(stream, pages);
     this.#budget.hold({
+      owner: this,
       sizeBytes: rows.reduce((sum, row) => sum + overheadBytes + row.summary.length, overheadBytes),
       drop: () => {
         pages.splice(pages.indexOf(page), 1);
@@ -103,8 +113,8 @@ export class RowPages {
     });
   }
 
-  /** Their memory is free when their turn has come. */
   forget(): void {
+    if (this.#pages.size > 0) this.#budget.release(this);
     this.#pages = new Map();
     this.#endsUs.clear();
     this.#rows = [];

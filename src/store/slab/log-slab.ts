@@ -338,6 +338,7 @@ export class LogSlab implements SlabSource {
   async close(): Promise<void> {
     this.#closed = true;
     this.#cancelGather?.();
+    this.#rowPages.forget();
     await this.#parts.stores.close();
     await this.#writing;
   }

@@ -2,6 +2,8 @@
 // of Node's buffer pool meanwhile.
 
 import { expect, test } from "vitest";
+import { sourceOfRetained } from "../../../src/session/bodies.ts";
+import type { SessionContext } from "../../../src/session/context.ts";
 import type { InFlight } from "../../../src/session/core/in-flight.ts";
 import { InFlightTotal } from "../../../src/session/core/in-flight-total.ts";
 import { keepMessage, RecentBodies } from "../../../src/session/core/kept-message.ts";
@@ -108,6 +110,12 @@ test("QoS 0 behind a message that cannot leave is bounded by the memory that it 
   outbound.committed(outbound.collect());
   outbound.pump(0);
   expect(keptAlive(sent.slice(1))).toBe(takenCount);
+});
+
+test("a retained message that waits for its answer keeps no slab", () => {
+  const message = keepMessage(messageOf("small"));
+  sourceOfRetained({ settings: sessionSettingsDefault } as SessionContext, message);
+  expect(keptAlive([message])).toBe(5);
 });
 
 type Ending = (outbound: Outbound, entry: InFlight, message: Ttv) => void;

@@ -51,6 +51,17 @@ test("nothing is answered from a page that was forgotten or evicted", () => {
   }
 });
 
+test("pages that are forgotten make room at once, and those of other slabs stay", () => {
+  const rows = [{ stream: 0, lastTimeUs: 1, summary: [] }] as never[];
+  const budget = new RowPageBudget({ rowPagesEvicted: 0 }, 2000);
+  const [first, second, third] = [1, 2, 3].map(() => new RowPages(budget));
+  first!.add(0, 0, rows);
+  second!.add(0, 0, rows);
+  second!.forget();
+  third!.add(0, 0, rows);
+  expect([first!.find(0, 0), third!.find(0, 0)]).toEqual([rows[0], rows[0]]);
+});
+
 test("the sessions of a fleet look the rows of their stream up once, and pass them in turns", async () => {
   const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
   const { store } = await m.boot();
