@@ -23,7 +23,9 @@ type Held = {
 type Result = { readonly cycles: number; readonly before: Held; readonly after: Held };
 
 /** Code that is compiled again and again with what was learned of it would look like a leak. */
-const flags = ["--no-opt", "--no-sparkplug", "--expose-gc", "--single-threaded-gc"];
+const sameCode = ["--no-opt", "--no-maglev", "--no-sparkplug", "--no-flush-bytecode"];
+/** So would a young generation that doubles. */
+const flags = [...sameCode, "--max-semi-space-size=2", "--expose-gc", "--single-threaded-gc"];
 
 function run(what: string, count: number): Promise<Result> {
   return withTemporaryFolder(async (cwd) => {

@@ -19,7 +19,7 @@ test("a session that is away with one filter takes less than 300 bytes, and no o
 // Inside a program a connection has a socket of Node's and the gates of hooks: 3 KB more than launched.
 test("an idle connection with one filter keeps to its budget of heap", async () => {
   // Compiled code would come and go by chance.
-  const flags = ["--no-opt", "--no-sparkplug", "--no-flush-bytecode"];
+  const flags = ["--no-opt", "--no-maglev", "--no-sparkplug", "--no-flush-bytecode"];
   const { clean, durable } = await withTemporaryFolder((folder) =>
     measured<{ clean: number; durable: number }>("connected-bytes", flags, [folder]),
   );
