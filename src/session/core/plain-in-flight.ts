@@ -106,7 +106,9 @@ export class PlainInFlight {
     for (let index = 0; index < count; index++) {
       const at = factCount * ((firstId + index) & (places - 1));
       facts[at + fact.sendNumber] = firstSendNumber + index;
-      facts[at + fact.timeUs] = hasNoGaps ? firstUs + index : row.timeUs(index);
+      // Two stores: where the sum meets the result of a call, V8 may make an object of it too.
+      if (hasNoGaps) facts[at + fact.timeUs] = firstUs + index;
+      else facts[at + fact.timeUs] = row.timeUs(index);
       facts[at + fact.shard] = shard;
       facts[at + fact.generation] = generation;
       facts[at + fact.stream] = stream;
