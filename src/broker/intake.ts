@@ -22,6 +22,8 @@ export const intakeBytesMax = 2 * 1024 * 1024;
 export const watchedBytesMin = 32 * 1024;
 /** Less than a record of TLS, which may be the first of many. */
 export const smallBurstBytesMax = 12 * 1024;
+/** What a PUBLISH weighs at least: of tiny ones a few kilobytes are as much work as a large burst. */
+const publishBytesMin = 96;
 /** So many fill the line of portions, where who has little to say would wait behind them. */
 export const portionWaitersMax = 32;
 /** A line waits so long for each who stands in it: a few cannot overrun a busy store. */
@@ -114,15 +116,16 @@ export class Intake {
   }
 
   /**
-   * Whether they are one for the store, by their first PUBLISH; where that does not tell, by the
-   * client's last. Not of who acks as much as it publishes.
+   * In bytes; 0 where they are none for the store: by their first PUBLISH, and where that does not
+   * tell by the client's last. None is of who acks as much as it publishes.
    */
-  isBurst(bytes: Buffer, { isBetweenPackets, ackCredit, wasStored }: ReadBefore): boolean {
+  weighBurst(bytes: Buffer, { isBetweenPackets, ackCredit, wasStored }: ReadBefore): number {
     const isLittle = bytes.length <= portionBytesMin;
-    if (!isBetweenPackets) return wasStored && ackCredit === 0 && !isLittle;
+    if (!isBetweenPackets) return wasStored && ackCredit === 0 && !isLittle ? bytes.length : 0;
     const { publishes, acks } = takeCensus(bytes);
-    if (ackCredit + acks >= publishes || (isLittle && publishes <= lightPublishesMax)) return false;
-    return this.beginsStored(bytes) ?? wasStored;
+    if (ackCredit + acks >= publishes || (isLittle && publishes <= lightPublishesMax)) return 0;
+    const isStored = this.beginsStored(bytes) ?? wasStored;
+    return isStored ? Math.max(bytes.length, publishes * publishBytesMin) : 0;
   }
 
   /** Of their first PUBLISH; undefined where it does not tell. */
@@ -133,10 +136,10 @@ export class Intake {
     return first.retain || this.isStored(first.topic, first.qos);
   }
 
-  /** As a small one, until `weigh` says otherwise. */
-  wait(client: IntakeClient): void {
+  /** A small one may become a large one by `weigh`. */
+  wait(client: IntakeClient, burstBytes: number): void {
     this.#parts.counters.intakeWaits++;
-    this.#join(this.#small, client);
+    this.#join(burstBytes > smallBurstBytesMax ? this.#large : this.#small, client);
     this.#nextTurn.plan();
   }
 

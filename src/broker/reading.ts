@@ -33,7 +33,7 @@ import type { RoundClient, Rounds } from "./rounds.ts";
 import type { RequestKind } from "./subscribe-path.ts";
 import type { Uploads } from "./uploads.ts";
 
-/** Between two breaks: an alias of three bytes may stand for a topic of 65,535. */
+/** Between two breaks: an alias of three bytes may stand for a topic of kilobytes. */
 const costMax = 1024 * 1024;
 /** 256 filters between two breaks. */
 const filterCost = 4 * 1024;
@@ -80,6 +80,8 @@ export class Reading
   /** So many of them, from the first on, hold whole PUBLISHes and nothing else. */
   #sifted = 0;
   #cost = 0;
+  /** What aliases have stood for since the last charge. */
+  #aliasedBytes = 0;
   /** Its acks, less its publishes. */
   #ackCredit = 0;
   /** Of the last reads, where they have all ended within one packet. */
@@ -143,7 +145,8 @@ export class Reading
     return !this.#hasAcksOverdue() || this.#time.spentMs >= turnMsMax;
   }
 
-  spendPublish({ topic, aliasOffset, retain }: InboundPublish): void {
+  spendPublish({ topic, aliasOffset, aliasedBytes, retain }: InboundPublish): void {
+    this.#aliasedBytes += aliasedBytes;
     if (aliasOffset > 0) this.#cost += topic.length;
     if (retain) this.#cost += retainedCost;
     if (this.#owner.accepted?.isBlocked) this.#cost += heldCost;
@@ -250,9 +253,9 @@ export class Reading
     if (!this.#mayWait()) return false;
     const { isBetweenPackets } = this.#parts.core.framing;
     const before = { isBetweenPackets, ackCredit: this.#ackCredit, wasStored: this.#wasStored };
-    if (!intake.isBurst(headOf(bytes, portionBytesMax), before)) return false;
-    this.#awaitShare(intake);
-    return true;
+    const burstBytes = intake.weighBurst(headOf(bytes, portionBytesMax), before);
+    if (burstBytes > 0) this.#awaitShare(intake, burstBytes);
+    return burstBytes > 0;
   }
 
   /** Whether these begin an upload, or go on with one that was not known as such. */
@@ -393,8 +396,10 @@ export class Reading
     this.update();
   }
 
-  /** What was read counts for the rates of the client and its address. */
-  charge(messages: number, sizeBytes: number): void {
+  /** What was read counts for intake and rates, and each alias as if its topic had come. */
+  charge(messages: number, readBytes: number): void {
+    const sizeBytes = readBytes + this.#aliasedBytes;
+    this.#aliasedBytes = 0;
     const { core, traffic, timers } = this.#parts;
     const { clock, counters, portions, intake } = this.#shared;
     const { isBetweenPackets } = core.framing;

@@ -78,11 +78,10 @@ export class Rounds {
   }
 
   /** False: it is not to be read now. */
-  admit(client: RoundClient, { topic, sizeBytes, topicLength }: InboundPublish): boolean {
+  admit(client: RoundClient, { topic, sizeBytes, aliasedBytes }: InboundPublish): boolean {
     const crowd = this.#parts.live.hasCrowds ? this.#countedCrowdOf(topic) : 0;
     if (crowd === 0) return true;
     if (this.#room() <= 0) return client.isUrgent;
-    const aliasedBytes = topicLength === 0 ? topic.length : 0;
     this.#spend(client, costOf(crowd, singleDeliveries, sizeBytes + aliasedBytes));
     return true;
   }

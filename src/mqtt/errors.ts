@@ -49,6 +49,12 @@ export const mqttErrors = defineErrors({
     message: "topic alias {alias}, the maximum is {aliasMax}",
     help: "A client may use the aliases up to the Topic Alias Maximum of its CONNACK.",
   },
+  aliasedTopicTooLong: {
+    code: "MQTT_ALIASED_TOPIC_TOO_LONG",
+    kind: "limit",
+    message: "alias for a topic of {sizeBytes} bytes, aliasedTopicBytesMax is {sizeBytesMax}",
+    help: "Send such topics without an alias, or raise the limit where clients are trusted.",
+  },
   notOffered: {
     code: "MQTT_NOT_OFFERED",
     kind: "invalid",

@@ -211,6 +211,7 @@ export function brokerSettings({ mqtt, protection, devices, cluster }: Settings)
       connectTimeoutMs: mqtt.preAuthTimeMs,
       receiveMaximum: mqtt.receiveMaximum,
       topicAliasMaximum: mqtt.topicAliasMaximum,
+      aliasedTopicBytesMax: mqtt.aliasedTopicBytesMax,
       topicAliasMaximumOut: mqtt.topicAliasMaximum,
       keepAliveMaxS: keepAliveSeconds(mqtt.keepAliveMsMax),
       userPropertiesMax: mqtt.userPropertiesMax,

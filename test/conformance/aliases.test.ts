@@ -51,6 +51,15 @@ describe("topic aliases", () => {
     await client.expectRefused(0x94);
   });
 
+  test("an alias stands for 1,024 bytes at most, or 0x97; a topic without one may be longer", async () => {
+    const client = await connected("p", 5);
+    client.send(publish5("é".repeat(512), "x", { properties: alias(1) }));
+    client.send(publish5("a".repeat(60_000), "x", { qos: 1, id: 1 }));
+    await client.expect("puback");
+    client.send(publish5(`${"é".repeat(512)}a`, "x", { properties: alias(1) }));
+    await client.expectRefused(0x97);
+  });
+
   test("an unknown alias with an empty topic is a protocol error", async () => {
     const client = await connected("p", 5);
     client.send(publish5("", "x", { properties: alias(3) }));

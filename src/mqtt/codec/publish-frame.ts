@@ -89,6 +89,11 @@ export class InboundPublish {
     return this.sizeBytes - this.payloadOffset;
   }
 
+  /** What its alias has stood for, counted in characters; 0 where it had its topic. */
+  get aliasedBytes(): number {
+    return this.topicLength === 0 ? this.topic.length : 0;
+  }
+
   /** Decodes the properties; they have been validated. */
   decodeProperties(): Properties {
     return decodePropertiesAt(this.frame, this.propertiesOffset, this.propertiesLength);

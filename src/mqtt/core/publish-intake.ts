@@ -31,9 +31,7 @@ export class PublishIntake {
    */
   read(bytes: Buffer, start: number, bodyStart: number, end: number): InboundPublish {
     const publish = this.#reader.read(bytes, start, bodyStart, end);
-    if (publish.aliasOffset > 0) {
-      publish.topic = this.#aliases.resolve(publish.topicAlias, publish.topic);
-    }
+    if (publish.aliasOffset > 0) publish.topic = this.#resolve(publish);
     const fault = offerFault(publish, this.#settings);
     if (fault !== undefined) throw fault;
     return publish;
@@ -45,5 +43,13 @@ export class PublishIntake {
     const { receiveMaximum } = this.#quota;
     const reasonCode = reason.receiveMaximumExceeded;
     throw mqttErrors.receiveMaximumExceeded({ reasonCode, receiveMaximum });
+  }
+
+  #resolve({ topicAlias, topic, topicLength: sizeBytes }: InboundPublish): string {
+    const resolved = this.#aliases.resolve(topicAlias, topic);
+    const sizeBytesMax = this.#settings.aliasedTopicBytesMax;
+    if (sizeBytes <= sizeBytesMax) return resolved;
+    const reasonCode = reason.quotaExceeded;
+    throw mqttErrors.aliasedTopicTooLong({ reasonCode, sizeBytes, sizeBytesMax });
   }
 }

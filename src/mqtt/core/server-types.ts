@@ -22,6 +22,8 @@ export type ServerConnectionSettings = {
   readonly receiveMaximum: number;
   /** Topic aliases a client may set; 0 for none. */
   readonly topicAliasMaximum: number;
+  /** Longest topic that a client may set an alias for: eight bytes stand for it from then on. */
+  readonly aliasedTopicBytesMax: number;
   /** Topic aliases we set at a client that allows as many; 0 for none. */
   readonly topicAliasMaximumOut: number;
   /** Longest keep alive granted to MQTT 5 clients; 0 for any. */
@@ -46,6 +48,7 @@ export const serverConnectionSettingsDefault: ServerConnectionSettings = {
   heldBytesMax: 128 * 1024,
   receiveMaximum: 1000,
   topicAliasMaximum: 16,
+  aliasedTopicBytesMax: 1024,
   topicAliasMaximumOut: 16,
   keepAliveMaxS: 0,
   userPropertiesMax: 64,

@@ -34,7 +34,8 @@ function burst(count: number, sizeBytes = 1024, topic = "t"): Buffer {
 async function start(count: number, more = {}) {
   const settings = { inboundTotalBytesMax: mib, ...more };
   const world = await BrokerWorld.start({ isWhole: true, settings });
-  (await world.connect("s", { properties: { sessionExpiryS: 60 } })).subscribe("t").autoAck = false;
+  (await world.connect("s", { properties: { sessionExpiryS: 60 } })).subscribe("t/#").autoAck =
+    false;
   const ended: number[] = [];
   const nothing = (): void => undefined;
   const calls = { write: nothing, pause: nothing, resume: nothing, destroy: nothing };
@@ -112,6 +113,26 @@ test("a small burst does not wait for large ones, unless it grows", async () => 
   expect(counters.publishesQos1).toBe(32 * turnBursts + 10);
 });
 
+test("a small burst does not wait for a few kilobytes of very many messages", async () => {
+  const { world, fleet, counters } = await start(200);
+  Object.assign(world.store, { room: { isBusy: true } });
+  for (const one of fleet.slice(-turnBursts)) one.onData(burst(32));
+  for (const one of fleet.slice(1, -turnBursts)) one.onData(burst(900, 10));
+  fleet[0]!.onData(burst(10));
+  await world.advance(3 * holdMsEach);
+  expect(counters.publishesQos1).toBe(32 * turnBursts + 10);
+});
+
+test("what aliases stand for spends a turn as if it had come", async () => {
+  const { fleet, counters } = await start(100);
+  const aliased = Array.from({ length: 32 }, (_, n) => {
+    const topic = n === 0 ? "t/".padEnd(1024, "x") : "";
+    return encodePacket(publishing(topic, "", { id: n + 1, properties: { topicAlias: 1 } }), 5);
+  });
+  for (const one of fleet) one.onData(Buffer.concat(aliased));
+  expect(counters.publishesQos1).toBe(32 * turnBursts);
+});
+
 test("a stop stores the bursts that wait, at the pace of the store", async () => {
   const { world, fleet, counters } = await start(200);
   Object.assign(world.store, { room: { isBusy: true } });
@@ -141,7 +162,8 @@ function intakeOf(clock: SimClock, others: Partial<IntakeParts> = {}): Intake {
 
 /** So many of which each spends a turn. */
 function lineUp(intake: Intake, count: number): void {
-  for (let n = 0; n < count; n++) intake.wait({ isUrgent: false, takeBurst: () => intakeBytesMax });
+  for (let n = 0; n < count; n++)
+    intake.wait({ isUrgent: false, takeBurst: () => intakeBytesMax }, 1);
 }
 
 test("bursts do not join a long line of portions, unless it stays so", async () => {
@@ -170,7 +192,7 @@ test("small bursts and large ones take turns", async () => {
   const served: number[] = [];
   for (const size of [1, 2, 3, mib, 2 * mib]) {
     const client = { isUrgent: false, takeBurst: () => served.push(size) * intakeBytesMax };
-    intake.wait(client);
+    intake.wait(client, 1);
     intake.weigh(client, size);
   }
   await clock.advance(10);
@@ -183,7 +205,7 @@ test("who has become urgent passes the line", async () => {
   const served: number[] = [];
   intake.spend(intakeBytesMax);
   for (let n = 0; n < 4; n++) {
-    intake.wait({ isUrgent: n === 3, takeBurst: () => served.push(n) * intakeBytesMax });
+    intake.wait({ isUrgent: n === 3, takeBurst: () => served.push(n) * intakeBytesMax }, 1);
   }
   await clock.advance(10);
   expect(served).toEqual([0, 3, 1, 2]);

@@ -21,7 +21,7 @@ const aliased = numbers(40).map((id) =>
 
 /** A store that takes nothing, and a transport that hands on what it has, paused or not. */
 async function start() {
-  const world = await BrokerWorld.start({ isWhole: true });
+  const world = await BrokerWorld.start({ isWhole: true, mqtt: { aliasedTopicBytesMax: 65_535 } });
   const reader = await world.connect("s", { properties: { sessionExpiryS: 60 } });
   reader.subscribe("#").autoAck = true;
   await world.advance();

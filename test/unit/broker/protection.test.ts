@@ -27,6 +27,19 @@ describe("rates", () => {
     expect(world.broker.counters.ratePauses).toBeGreaterThan(0);
   });
 
+  test("an alias counts for a rate of bytes as its topic would", async () => {
+    const world = await BrokerWorld.start({ settings: { bytesPerS: 10_000 } });
+    const p = await world.connect("p");
+    for (let id = 1; id <= 20; id++) {
+      p.publish(id === 1 ? "t".repeat(1000) : "", "", { id, properties: { topicAlias: 1 } });
+      await world.advance(1);
+    }
+    await world.advance(20);
+    expect(p.lines.length).toBeLessThan(12);
+    await world.advance(3000);
+    expect(p.lines.length).toBe(20);
+  });
+
   test.each([
     [{ bytesPerSPerAddress: 10_000 }, ["one", "one"], true],
     [{ bytesPerSPerAddress: 10_000 }, ["one", "two"], false],

@@ -81,7 +81,10 @@ test.each([
   ],
   ["packets of several reads", burst(3, {}, 100_000), 1],
 ])("a turn reads one round of a burst, and all comes in order: %s", async (_, packets, most) => {
-  const { world, reader, publisher, read } = await open();
+  const { world, reader, publisher, read } = await open(
+    {},
+    { mqtt: { aliasedTopicBytesMax: 4096 } },
+  );
   publisher.say(...packets);
   const step = await largestStep(world, read, 1);
   expect(step).toBeLessThanOrEqual(most);
@@ -119,7 +122,7 @@ test("what is stored is delivered before the next round is read", async () => {
 /** How many are admitted, each by itself and so counted twice. */
 function useUp(rounds: Rounds): number {
   const client = { isUrgent: false, takeShare: () => undefined, idle: () => Promise.resolve() };
-  const publish = { topic: "t", topicLength: 1, sizeBytes: 0 } as InboundPublish;
+  const publish = { topic: "t", aliasedBytes: 0, sizeBytes: 0 } as InboundPublish;
   let count = 0;
   while (rounds.admit(client, publish)) count++;
   return count;

@@ -69,6 +69,13 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     zero: "as_is",
     zeroDoc: "aliases are off",
   }),
+  aliasedTopicBytesMax: size({
+    doc: "Longest topic that a client may set an alias for. Beyond: 0x97 and closed.",
+    reload: "restart",
+    fallback: "1KiB",
+    min: 16,
+    max: uint16Max,
+  }),
   topicLevelsMax: count({
     doc: "Levels of a topic or filter. Beyond: 0x90, filters 0x8F.",
     reload: "restart",
