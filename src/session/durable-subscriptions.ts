@@ -69,7 +69,7 @@ export class DurableSubscriptions {
   readonly #current = new SlimMap<string, SubscriptionRecord>();
   /** Given up by a write that is under way. */
   #givenUp: Map<string, SubscriptionRecord> | undefined;
-  /** Where other nodes write too. */
+  /** Where other nodes write too, and behind a SUBSCRIBE that waits for a removal. */
   #batches: RequestBatches | undefined;
 
   constructor(
@@ -126,7 +126,7 @@ export class DurableSubscriptions {
   }
 
   subscribe(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {
-    if (!this.#context.store.isShared) return this.#subscribe(subscriptions);
+    if (!this.#context.store.isShared) return this.#subscribeAlone(subscriptions);
     this.#batches ??= new RequestBatches();
     return this.#batches.join("subscribe", subscriptions, async (all) => {
       await reachLogs(this.#barrierParts());
@@ -145,7 +145,7 @@ export class DurableSubscriptions {
   }
 
   unsubscribe(filters: readonly string[]): Promise<readonly boolean[]> {
-    if (!this.#context.store.isShared) return this.#unsubscribe(filters);
+    if (!this.#context.store.isShared && !this.#isWaiting) return this.#unsubscribe(filters);
     this.#batches ??= new RequestBatches();
     return this.#batches.join("unsubscribe", filters, (all) => {
       this.#throwIfStopped();
@@ -166,6 +166,29 @@ export class DurableSubscriptions {
   #throwIfStopped(): void {
     const { isStopped, clientId } = this.#host;
     if (isStopped) throw sessionErrors.stopped({ clientId: JSON.stringify(clientId) });
+  }
+
+  get #isWaiting(): boolean {
+    return this.#batches?.isIdle === false;
+  }
+
+  /** A start that found a member's row beside those of a group that has ended would revive it. */
+  #subscribeAlone(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {
+    if (!this.#isWaiting && !this.#removalFor(subscriptions)) return this.#subscribe(subscriptions);
+    this.#batches ??= new RequestBatches();
+    return this.#batches.join("subscribe", subscriptions, async (all) => {
+      for (let wait = this.#removalFor(all); wait; wait = this.#removalFor(all)) await wait;
+      this.#throwIfStopped();
+      return this.#subscribe(all);
+    });
+  }
+
+  #removalFor(subscriptions: readonly Subscription[]): Promise<void> | undefined {
+    for (const { filter, qos } of subscriptions) {
+      const removal = qos > 0 ? this.#context.groups.removal?.(filter) : undefined;
+      if (removal !== undefined) return removal;
+    }
+    return undefined;
   }
 
   #subscribe(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {

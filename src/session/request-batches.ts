@@ -14,6 +14,11 @@ export class RequestBatches {
   #served: Promise<unknown> = Promise.resolve();
   /** The last one, until it begins. */
   #open: Batch | undefined;
+  #count = 0;
+
+  get isIdle(): boolean {
+    return this.#count === 0;
+  }
 
   /** `serve` gives a result for each item. REQUIRES: it does the same for all of one `kind`. */
   async join<Item, Result>(
@@ -33,7 +38,8 @@ export class RequestBatches {
       if (this.#open?.items === items) this.#open = undefined;
       return serve(items);
     });
-    const forget = (): void => undefined;
+    this.#count++;
+    const forget = (): void => void this.#count--;
     this.#served = results.then(forget, forget);
     this.#open = { kind, items, results };
     return this.#open;

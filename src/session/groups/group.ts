@@ -9,7 +9,7 @@
 // connected to take it; without anybody the backlog goes, as with UNSUBSCRIBE. What members still hold
 // then is kept in memory only: if it comes back it is dealt again, or counted as dropped.
 
-import { type CodedError, SlimMap, SlimSet } from "../../base/index.ts";
+import { isCodedError, SlimMap, SlimSet, sleep } from "../../base/index.ts";
 import type { DeliverableTtv, Positions, Ttv } from "../../store/index.ts";
 import type { GroupSummary, LiveTarget, Subscription } from "../api.ts";
 import type { SessionContext } from "../context.ts";
@@ -43,6 +43,9 @@ class Connected implements Candidate {
     return this.member.inFlightCount;
   }
 }
+
+/** Not doubled: a stop and a SUBSCRIBE to the group wait for it. */
+const removalRetryMs = 1000;
 
 export type GroupEvents = {
   readonly emptied: (group: SharedGroup) => void;
@@ -102,6 +105,11 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
   /** Resolves when what makes the group durable is durable itself. */
   get created(): Promise<void> {
     return this.#created;
+  }
+
+  /** As `Groups.removal`. */
+  get removal(): Promise<void> | undefined {
+    return this.#endingCount > 0 ? this.#ending : undefined;
   }
 
   /** Messages that wait in memory only. */
@@ -466,7 +474,6 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
   }
 
   #end(store: GroupStore): void {
-    const { logger } = this.#context;
     store.close();
     this.#stored = undefined;
     this.#passed = new Map(store.cursor);
@@ -478,16 +485,26 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     this.#context.store.interest.remove(this.filter);
     this.#endingCount++;
     this.#ending = this.#created
-      .then(() => store.remove())
-      .catch((error: CodedError) => {
-        // Found and removed by whoever makes the group again, or by the next start.
-        logger.warn("session.group_not_removed", { group: this.clientId, error });
-      })
+      .then(() => this.#remove(store))
       .then(() => {
         store.assignments.release();
         this.#endingCount--;
         this.#endIfOver();
       });
+  }
+
+  /** Never rejects. What is left is removed by who makes the group again, or by the next start. */
+  async #remove(store: GroupStore): Promise<void> {
+    const { clock, logger } = this.#context;
+    do {
+      try {
+        return await store.remove();
+      } catch (error) {
+        logger.warn("session.group_not_removed", { group: this.clientId, error });
+        if (!isCodedError(error) || !["retry", "limit"].includes(error.kind)) return;
+      }
+      await sleep(clock, removalRetryMs);
+    } while (!this.#closed);
   }
 
   /** At the end of the broker. REQUIRES: no member is connected. */

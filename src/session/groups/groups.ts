@@ -65,6 +65,10 @@ export class SharedGroups implements NodeGroups {
     this.#groups.get(filter)?.durableLeft(keyLevel(clientId));
   }
 
+  removal(filter: string): Promise<void> | undefined {
+    return this.#groups.get(filter)?.removal;
+  }
+
   created(filter: string): Promise<void> {
     return this.#groups.get(filter)?.created ?? Promise.resolve();
   }

@@ -46,6 +46,8 @@ export interface Groups {
   addInterest(clientId: string, filter: string, start: Positions): void;
   /** It counts no more. */
   removeInterest(clientId: string, filter: string): void;
+  /** At a node by itself: the removal of the rows of a group that has ended, while it lasts. */
+  removal?(filter: string): Promise<void> | undefined;
   /** Resolves when what `addInterest` made is durable. */
   created(filter: string): Promise<void>;
   /**
