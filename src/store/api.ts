@@ -302,6 +302,7 @@ export interface MapShard {
    * with STORE_QUOTA_EXCEEDED or STORE_VOLUME_LOW where this node has no room; reads and deletes pass.
    * A run may read a state that never was, and is repeated then, also if it throws. What it throws is
    * passed on where its reads still hold, where they cannot be checked, and from the last run.
+   * STORE_LIMIT_REACHED where a database has 65,536 under way, or these have put 256 MiB.
    */
   transact<T>(body: (tx: MapTransaction) => Promise<T>): Promise<{ timeUs: number; value: T }>;
   /** Tells of rows under `prefix` from now on; what is there already has to be listed. */

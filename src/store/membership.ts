@@ -9,6 +9,8 @@ import type { Group } from "./group.ts";
 import { entryItemsMax } from "./machine.ts";
 
 export class Membership {
+  /** Of the database, in whichever group: a flood of others leaves `meta` its own. */
+  readonly transactions = { count: 0, sizeBytes: 0 };
   #group: Group;
   #memoryBytes = 0;
   #expectedBytes = 0;

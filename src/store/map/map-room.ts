@@ -8,6 +8,7 @@ import type { Cancel, CodedError } from "../../base/index.ts";
 import type { MapWrite } from "../api.ts";
 import type { Group } from "../group.ts";
 import type { Membership } from "../membership.ts";
+import type { UnderWay } from "./transaction.ts";
 import type { Row } from "./value.ts";
 
 /** Log, store and copy. */
@@ -29,6 +30,10 @@ export class MapRoom {
   constructor(member: Membership, database: string) {
     this.#member = member;
     this.#database = database;
+  }
+
+  get transactions(): UnderWay {
+    return this.#member.transactions;
   }
 
   get uncopiedBytes(): number {

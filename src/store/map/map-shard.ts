@@ -63,13 +63,14 @@ import {
   writesBytesMax,
 } from "./map-writes.ts";
 import { ProposedRows } from "./proposed-rows.ts";
-import { type Commit, TransactionRunner } from "./transaction.ts";
+import { type Commit, type TransactionHost, TransactionRunner } from "./transaction.ts";
 import type { Row, Version } from "./value.ts";
 import { MapWatches } from "./watches.ts";
 
 export const mapCounterHelp = {
   keysWritten: "keys put or deleted",
   conflicts: "transactions that had to start again",
+  transactionsRefused: "transactions and their writes refused because too much was under way",
   guardsFailed: "writes refused because a guard did not hold",
 };
 
@@ -100,13 +101,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   #recent: RecentWrites | undefined;
   readonly #proposed = new ProposedRows();
   readonly #queue = new DecisionQueue();
-  readonly #transactions = new TransactionRunner({
-    get: (key) => this.get(key),
-    list: (prefix, options) => this.list(prefix, options),
-    commit: (commit) => this.#commit(commit),
-    afterConflict: () => this.#afterConflict(),
-    readUs: () => this.appliedUs,
-  });
+  readonly #transactions: TransactionRunner;
   /** Those who wait for what was proposed when they came, in order. */
   readonly #onApplied = new Queue<{ readonly untilUs: number; readonly resolve: () => void }>();
   readonly #watches = new MapWatches(
@@ -123,6 +118,15 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     this.room = room;
     this.#slab = slab;
     this.#replica = replica;
+    const host: TransactionHost = {
+      get: (key) => this.get(key),
+      list: (prefix, options) => this.list(prefix, options),
+      commit: (commit) => this.#commit(commit),
+      afterConflict: () => this.#afterConflict(),
+      readUs: () => this.appliedUs,
+      refused: () => void this.counters.transactionsRefused++,
+    };
+    this.#transactions = new TransactionRunner(host, room.transactions);
   }
 
   /** Before anything is replayed. */

@@ -26,6 +26,13 @@ export const transactionOperationsMax = 1_000;
 export const transactionBytesMax = 1024 * 1024;
 /** Reads and preconditions: each is remembered and checked at commit. */
 export const transactionReadsMax = 10_000;
+/** Each holds some KB. More than the calls of a broker's program, which has an error of its own. */
+const underWayMax = 65_536;
+/** As a write buffer. */
+const underWayBytesMax = 256 * 1024 * 1024;
+
+/** Transactions that have not ended, and what they have put. */
+export type UnderWay = { count: number; sizeBytes: number };
 
 /** What a transaction reads from. */
 export interface TransactionSource {
@@ -39,6 +46,8 @@ export interface TransactionHost extends TransactionSource {
   commit(commit: Commit): Promise<number>;
   /** Resolves when reading again can show something new. */
   afterConflict(): Promise<void>;
+  /** For too many under way, or too much. */
+  refused?(): void;
 }
 
 /**
@@ -49,18 +58,34 @@ export class TransactionRunner {
   readonly #host: TransactionHost;
   /** The last of those that lost their first attempt. */
   #lane: Promise<unknown> = Promise.resolve();
+  readonly #underWay: UnderWay;
+  /** One for all: who is refused makes many calls, and may keep each answer. */
+  #tooMany: CodedError | undefined;
 
-  constructor(host: TransactionHost) {
+  /** `underWay`: runners that share it are bounded together. */
+  constructor(host: TransactionHost, underWay: UnderWay = { count: 0, sizeBytes: 0 }) {
     this.#host = host;
+    this.#underWay = underWay;
   }
 
-  /** @throws STORE_TX_CONFLICT after 8 attempts. */
+  /** @throws STORE_TX_CONFLICT after 8 attempts; STORE_LIMIT_REACHED. */
   async run<T>(body: TransactionBody<T>): Promise<{ timeUs: number; value: T }> {
-    const outcome = await this.#attempt(body, 1);
-    if (outcome !== "conflict") return outcome;
-    const turn = this.#lane.then(() => this.#retry(body));
-    this.#lane = turn.catch(() => undefined); // told to the caller of this one
-    return turn;
+    if (this.#underWay.count >= underWayMax) {
+      this.#host.refused?.();
+      const limit = "the number of transactions under way";
+      this.#tooMany ??= storeErrors.limitReached({ limit, max: underWayMax });
+      throw this.#tooMany;
+    }
+    this.#underWay.count++;
+    try {
+      const outcome = await this.#attempt(body, 1);
+      if (outcome !== "conflict") return outcome;
+      const turn = this.#lane.then(() => this.#retry(body));
+      this.#lane = turn.catch(() => undefined); // told to the caller of this one
+      return await turn;
+    } finally {
+      this.#underWay.count--;
+    }
   }
 
   async #retry<T>(body: TransactionBody<T>): Promise<{ timeUs: number; value: T }> {
@@ -75,13 +100,15 @@ export class TransactionRunner {
     body: TransactionBody<T>,
     attempt: number,
   ): Promise<{ timeUs: number; value: T } | "conflict"> {
-    const tx = new Transaction(this.#host, attempt);
+    const tx = new Transaction(this.#host, attempt, this.#underWay);
     let value: T;
     try {
       value = await body(tx);
     } catch (error) {
       const commit = tx.finish();
-      if (attempt < attemptsMax && (await this.#isOvertaken(commit))) return "conflict";
+      const isOvertaken = attempt < attemptsMax && (await this.#isOvertaken(commit));
+      tx.release();
+      if (isOvertaken) return "conflict";
       throw error;
     }
     try {
@@ -89,6 +116,8 @@ export class TransactionRunner {
     } catch (error) {
       if (!isCodedError(error, "STORE_TX_CONFLICT") || attempt >= attemptsMax) throw error;
       return "conflict";
+    } finally {
+      tx.release();
     }
   }
 
@@ -105,7 +134,8 @@ export class TransactionRunner {
 export type TransactionBody<T> = (tx: MapTransaction) => Promise<T>;
 
 class Transaction implements MapTransaction {
-  readonly #source: TransactionSource;
+  readonly #source: TransactionHost;
+  readonly #underWay: UnderWay;
   readonly #attempt: number;
   readonly #readUs: number;
   readonly #keys = new Set<string>();
@@ -116,8 +146,9 @@ class Transaction implements MapTransaction {
   #bytes = 0;
   #hasEnded = false;
 
-  constructor(source: TransactionSource, attempt: number) {
+  constructor(source: TransactionHost, attempt: number, underWay: UnderWay) {
     this.#source = source;
+    this.#underWay = underWay;
     this.#attempt = attempt;
     this.#readUs = source.readUs();
   }
@@ -182,17 +213,30 @@ class Transaction implements MapTransaction {
     };
   }
 
+  /** Once, behind `finish`. */
+  release(): void {
+    this.#underWay.sizeBytes -= this.#bytes;
+  }
+
   /** All or none: the body may catch the refusal, and commit. REQUIRES: no key twice. */
   #schedule(keys: readonly string[], value: Uint8Array | undefined): void {
     if (this.#hasEnded) throw invalid("tx", "running");
     let [operations, bytes] = [this.#writes.size, this.#bytes];
     for (const key of keys) {
       if (!this.#writes.has(key)) operations++;
-      bytes += key.length + (value?.length ?? 0);
+      // The commit refuses what has no length; until then it must not spoil the sum of all.
+      bytes += key.length + (value?.length ?? 0) || 0;
     }
     const error = limitError(operations, bytes);
     if (error !== undefined) throw error;
+    const allBytes = this.#underWay.sizeBytes + bytes - this.#bytes;
+    if (allBytes > underWayBytesMax) {
+      this.#source.refused?.();
+      const limit = "bytes of all transactions under way";
+      throw storeErrors.limitReached({ limit, max: underWayBytesMax });
+    }
     for (const key of keys) this.#writes.set(key, value);
+    this.#underWay.sizeBytes = allBytes;
     this.#bytes = bytes;
   }
 }

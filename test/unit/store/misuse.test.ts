@@ -262,3 +262,42 @@ test.each<[string, string, Call]>([
   const { store } = await m.boot();
   await expect(m.clock.complete(call(store))).rejects.toMatchObject({ code });
 });
+
+describe("transactions that are not awaited", () => {
+  /** Their bodies stay open until `end`, over all shards. */
+  async function flood(count: number, value?: Buffer) {
+    const m = new StoreMachine({ seed: 1, store: { shards: 1, stateShards: 2 } });
+    const { store } = await m.boot();
+    await m.clock.complete(codeOf(put(7 as never, Buffer.alloc(1))(store)));
+    const gate = Promise.withResolvers<void>();
+    const calls = Array.from({ length: count }, (_, at) =>
+      codeOf(
+        store.state(`${at}`).transact(async (tx) => {
+          // All have begun before the first one puts.
+          await undefined;
+          if (value !== undefined) tx.put("k", value);
+          await gate.promise;
+          throw Object.assign(new Error("given up"), { code: "taken" });
+        }),
+      ),
+    );
+    await m.clock.advance(1);
+    await m.clock.complete(store.operator.createDatabase({ name: "d", shards: 1, topics: [] }));
+    gate.resolve();
+    const codes = await m.clock.complete(Promise.all(calls));
+    await m.clock.complete(put("k", Buffer.alloc(1_000_000))(store));
+    return Map.groupBy(codes.keys(), (at) => codes[at]);
+  }
+
+  test("are refused beyond a number, until those before have ended", async () => {
+    const byCode = await flood(65_536 + 2);
+    expect([...byCode.keys()]).toEqual(["taken", "STORE_LIMIT_REACHED"]);
+    expect(byCode.get("STORE_LIMIT_REACHED")).toEqual([65_536, 65_537]);
+  });
+
+  test("are refused beyond the bytes that all of them have put", async () => {
+    const byCode = await flood(270, Buffer.alloc(1_000_000));
+    expect([...byCode.keys()]).toEqual(["taken", "STORE_LIMIT_REACHED"]);
+    expect(byCode.get("STORE_LIMIT_REACHED")).toEqual([268, 269]);
+  });
+});
