@@ -92,7 +92,8 @@ export interface SessionLink {
   pubrel(packetId: number, reasonCode: number): void;
   /**
    * So many messages, at most, were gone before the session got to them: retention, a quota, an
-   * operator, damage or `backlogMax`; or found no room at QoS 0. MQTT has no word for it.
+   * operator, damage or `backlogMax`; or found no room at QoS 0; or a shared group of it has lost
+   * them. MQTT has no word for it.
    */
   lost?(count: number): void;
   /**

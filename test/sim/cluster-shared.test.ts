@@ -4,6 +4,7 @@ import { afterEach, beforeEach, expect, onTestFinished, test, vi } from "vitest"
 import { sleep } from "../../src/base/index.ts";
 import { Rights } from "../../src/broker/access.ts";
 import type { ConnectPacket } from "../../src/mqtt/index.ts";
+import { InsideFace } from "../../src/node/embed/inside.ts";
 import { decodeAssigned, encodeAssigned } from "../../src/session/core/records.ts";
 import type { Qos, SessionRegistry } from "../../src/session/index.ts";
 import { groupKeys, sessionKeys } from "../../src/session/keys.ts";
@@ -300,6 +301,22 @@ test("a group ends with its last member, leaves no row, and begins anew at the t
   const two = await join(far, "two", 1);
   await publish(1, 1);
   await expectEachOnce(two);
+});
+
+test("a loop at another node than the dealer's hears what its group loses, once", async () => {
+  const { clock } = cluster;
+  const { operator } = dealer.parts!.store;
+  await clock.complete(operator.createDatabase({ name: "d", shards: 1, topics: ["t"] }));
+  await clock.advance(3_000);
+  const inside = new InsideFace({ store: far.parts!.store, clock, broker: far.parts!.broker! });
+  const join = () => clock.complete(inside.subscribe(group, { name: "n" }));
+  await clock.complete((await join()).close());
+  await publish(5, 1);
+  await clock.advance(1_000);
+  await clock.complete(operator.dropDatabase("d", { force: true }));
+  const messages = await join();
+  await clock.advance(10_000);
+  expect(messages.lostCount).toBe(5);
 });
 
 test("a group that is ending does not end under a new member", async () => {

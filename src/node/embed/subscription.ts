@@ -65,7 +65,7 @@ export type InsideSubscription = AsyncIterableIterator<InsideMessage> & {
   /**
    * Messages that were gone before the loop got to them, by retention, a quota, a forced drop or
    * damage, or that found no room at QoS 0: an upper bound, since the loop began. What a shared
-   * group loses, or an operator purges, is not among them.
+   * group loses counts for each loop that is a member; what an operator purges, for none.
    */
   readonly lostCount: number;
   /** Ends the loop. With a name the place is kept, without one all is forgotten. Once. */

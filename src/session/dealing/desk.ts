@@ -147,6 +147,9 @@ export class Desk implements MemberGroup {
   round(node: number, { epoch, isFirst, figures, forgotten, deals }: Round): Report | undefined {
     if (isFirst ? epoch < (this.epoch ?? 0) : epoch !== this.epoch) return undefined;
     this.#dealer = { node, epoch };
+    // What the group had lost before this node first heard of it may have been told elsewhere.
+    const missedCount = figures.dropped - (this.figures ?? figures).dropped;
+    if (missedCount > 0) this.live.missed(missedCount);
     this.figures = figures;
     if (isFirst) this.#beginAnew();
     else this.#heardSeat = this.#toldSeat;

@@ -60,7 +60,7 @@ export class LiveShare extends SharedGroup {
   #dropNewest(): void {
     this.#account.remove((this.#waiting.pop() as Waiting).message);
     this.#askedCount = Math.min(this.#askedCount, this.#waiting.length);
-    this.#context.counters.groupMessagesDropped++;
+    this.dropped();
   }
 
   #deal({ message, stored }: Waiting, start: Positions | undefined): void {

@@ -53,6 +53,8 @@ export interface GroupHost {
   finished(assignment: Assignment): void;
   /** Members may be able to go on, or the group to end. */
   ready(): void;
+  /** So many were gone from the store before they were dealt, or acked. */
+  missed?(count: number): void;
   /** It is tried again, unless the store is closed now. */
   writeFailed?(): void;
 }
@@ -277,6 +279,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
 
   lost(count: number): void {
     this.#dropped += count;
+    this.#host.missed?.(count);
     this.#cursorChanged = true;
     this.#changed(false);
   }

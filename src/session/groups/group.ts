@@ -65,6 +65,10 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
   readonly #connected = new SlimMap<Member, Connected>();
   /** The same by place; made anew for the first message behind a departure. */
   #places: Connected[] | undefined;
+  /** Those of them that can be told of losses; as a rule none. */
+  readonly #hearing = new SlimSet<Member>();
+  /** Stored messages that were lost while there was none: the next one hears of them. */
+  #untoldCount = 0;
   /** Durable sessions with a subscription above QoS 0, by their level in keys. */
   readonly #durableMembers = new Set<string>();
   /** Client id -> what may or may not be bound in its session. */
@@ -94,7 +98,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     this.#choice = new MemberChoice(context.settings.sharedStrategy);
     this.#returned = new Returned(context, names.name, {
       ready: () => this.ready(),
-      lost: (count) => this.#stored?.lost(count),
+      lost: (count) => (this.#stored ? this.#stored.lost(count) : this.missed(count)),
+      dropped: () => this.#tell(1),
     });
   }
 
@@ -226,6 +231,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     const connected = new Connected(member, subscription);
     this.#connected.set(member, connected);
     this.#places?.push(connected);
+    if (member.hearer !== undefined) this.#hearing.add(member);
+    if (this.#untoldCount > 0) this.missed(0);
     if (isFirst) {
       const everything = { noLocal: false, retainAsPublished: true, retainHandling: 2 } as const;
       const own = { filter: this.filter, qos: 2, identifier: 0, ...everything } as const;
@@ -236,6 +243,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
 
   disconnect(member: Member): void {
     if (!this.#connected.delete(member)) return;
+    this.#hearing.delete(member);
     this.#places = undefined;
     // What waited for this one is for the others now, or for nobody.
     if (this.#connected.size > 0) return void this.freed();
@@ -355,7 +363,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     }
     if (tooLarge > 0) this.#context.counters.tooLargeDropped++;
     else if (denied > 0) this.#context.counters.deniedDropped++;
-    else this.#context.counters.groupMessagesDropped++;
+    else this.dropped();
     return "refused";
   }
 
@@ -363,8 +371,10 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
   #wait(message: Ttv): void {
     const { counters } = this.#context;
     if (message.qos > 0 && !this.#returned.hasLive) counters.memoryQueuesBegun++;
-    if (message.qos === 0) counters.qos0Dropped++;
-    else this.#returned.addLive(keepMessage(message), false);
+    if (message.qos === 0) {
+      counters.qos0Dropped++;
+      this.#tell(1);
+    } else this.#returned.addLive(keepMessage(message), false);
     this.#context.memoryQueues.relieve();
   }
 
@@ -396,13 +406,28 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
   }
 
   copyReturned(message: Ttv | undefined, sent: boolean): void {
-    if (message === undefined || this.#connected.size === 0) {
-      this.#context.counters.groupMessagesDropped++;
-      return;
-    }
+    if (message === undefined || this.#connected.size === 0) return this.dropped();
     this.#context.counters.groupMessagesReturned++;
     this.#returned.addLive(message, sent);
     this.ready();
+  }
+
+  missed(count: number): void {
+    this.#untoldCount += count;
+    if (this.#hearing.size === 0) return;
+    this.#tell(this.#untoldCount);
+    this.#untoldCount = 0;
+  }
+
+  /** One message that no member will get. */
+  dropped(): void {
+    this.#context.counters.groupMessagesDropped++;
+    this.#tell(1);
+  }
+
+  /** Any of them might have got these. */
+  #tell(count: number): void {
+    for (const { hearer } of this.#hearing.values()) hearer?.lost?.(count);
   }
 
   #doubt(clientId: string, assignment: Assignment): void {
@@ -482,6 +507,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     }
     this.#dropReturned();
     this.#unsure.clear();
+    this.#untoldCount = 0;
     this.#context.store.interest.remove(this.filter);
     this.#endingCount++;
     this.#ending = this.#created

@@ -24,6 +24,8 @@ export interface Member extends Candidate {
   readonly hasRoom: boolean;
   /** `filter`: the whole of its group. "wait": `MemberGroup.freed` is called when there is room. */
   deal(outgoing: Outgoing, filter: string): "taken" | "wait" | Unfit;
+  /** Of a member that can be told what its group has lost. */
+  readonly hearer?: Pick<SessionLink, "lost"> | undefined;
   /** The group has it durably that this member holds the message. */
   assigned(dealt: Dealt): void;
 }
@@ -135,6 +137,11 @@ export class SharedMember implements Member {
 
   get windowMax(): number {
     return this.#host.link.receiveMaximum;
+  }
+
+  get hearer(): SessionLink | undefined {
+    const { link } = this.#host;
+    return link.lost === undefined ? undefined : link;
   }
 
   get hasGroups(): boolean {

@@ -28,6 +28,8 @@ export type ReturnedHost = {
   ready(): void;
   /** So many were removed from the store before anybody had acked them. */
   lost(count: number): void;
+  /** One that is not stored has given way. */
+  dropped?(): void;
 };
 
 export class Returned {
@@ -137,6 +139,7 @@ export class Returned {
   #dropOldest(): void {
     this.#takeLive();
     this.#context.counters.groupMessagesDropped++;
+    this.#host.dropped?.();
   }
 
   /** Drops everything; how many there were. */

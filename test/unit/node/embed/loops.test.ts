@@ -29,6 +29,17 @@ async function start(options: Parameters<typeof BrokerWorld.start>[0] = {}) {
   return { world, store, inside, subscribe, loop, publish };
 }
 
+/** Topics under `d` go to a database of their own. */
+async function startWithDatabase() {
+  const started = await start();
+  const { world } = started;
+  const operator = () => (world.store.inner as LocalStore).operator;
+  await world.clock.complete(operator().createDatabase({ name: "d", shards: 1, topics: ["d/#"] }));
+  const giveUp = (shards: readonly number[]) => world.broker.sessions.inspector.giveUp(shards);
+  const drop = () => world.clock.complete(operator().dropDatabase("d", { force: true, giveUp }));
+  return { ...started, drop };
+}
+
 const numbers = (count: number): string[] => Array.from({ length: count }, (_, at) => `${at}`);
 
 describe.each([{}, { name: "n" }])("QoS 0 for a loop with %o", (options) => {
@@ -161,6 +172,42 @@ test("a loop hears what a database took that was dropped while nobody looped", a
     const messages = await subscribe("d/#", { name: "n" });
     expect([await loop(messages), messages.lostCount]).toEqual([[], lostCount]);
   }
+});
+
+describe("what its shared group loses", () => {
+  test("is told to each loop that is a member, and to no other", async () => {
+    const { subscribe, publish, drop } = await startWithDatabase();
+    const join = (filter: string, name: string) => subscribe(filter, { name, windowMax: 1 });
+    const loops = [await join("$share/g/d/#", "a"), await join("$share/g/d/#", "b")];
+    loops.push(await join("$share/g/e", "c"));
+    await publish("d/a", numbers(20));
+    await drop();
+    // A bound: two of them are in their hands.
+    expect(loops.map(({ lostCount }) => lostCount)).toEqual([20, 20, 0]);
+  });
+
+  test("while nobody loops is told to the next loop, once, whatever clients come", async () => {
+    const { world, subscribe, loop, publish, drop } = await startWithDatabase();
+    await loop(await subscribe("$share/g/d/#", { name: "n" }));
+    await publish("d/a", numbers(20));
+    await drop();
+    (await world.connect("client")).subscribe("$share/g/d/#");
+    await world.advance();
+    for (const lostCount of [20, 0]) {
+      const messages = await subscribe("$share/g/d/#", { name: "n" });
+      expect([await loop(messages), messages.lostCount]).toEqual([[], lostCount]);
+    }
+  });
+
+  test.each([0, 1] as const)("for want of room at QoS %i is told", async (qos) => {
+    const { subscribe, loop, publish } = await start({ sessions: { memoryQueueMax: 20 } });
+    const messages = await subscribe("$share/g/a", { windowMax: 10 });
+    const large = numbers(60).map((text) => text.padEnd(100_000));
+    await publish("a", large, { qos });
+    const texts = await loop(messages);
+    expect(texts.length).toBeLessThan(60);
+    expect(messages.lostCount).toBe(60 - texts.length);
+  });
 });
 
 test.each(["$share/g/", "$share/g", "$share//a", "$share/+/a", "$share/#"])(

@@ -186,6 +186,22 @@ test("a loop is told also of those that went while they lay in its window", asyn
   expect(messages.lostCount).toBe(5);
 });
 
+test.each([false, true])("so is a loop of a shared group; in its window: %s", async (isHeld) => {
+  const settings = { databases: { messages: { retention: { age: "80s" } } } };
+  const broker = await openBroker({ clock: "manual", settings });
+  const first = await broker.subscribe("$share/g/a", { name: "n" });
+  if (!isHeld) await first.close();
+  for (let number = 0; number < 5; number++) await broker.publish("a", `${number}`);
+  await broker.clock.advance(180_000);
+  await first.close();
+  await broker.publish("a", "last");
+  // Then the start finds the loss, before anybody loops.
+  if (!isHeld) await broker.crash();
+  const messages = await broker.subscribe("$share/g/a", { name: "n" });
+  expect((await messages.next()).value?.payload.toString()).toBe("last");
+  expect(messages.lostCount).toBe(5);
+});
+
 /** Stores one message in `a` for a subscription that ends a second later. */
 async function wantedBriefly(broker: EmbeddedBroker): Promise<void> {
   await (await broker.subscribe("a", { name: "n", expiryS: 1 })).close();
