@@ -400,9 +400,15 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
       key: keys.out(assignment.number),
       value: encodeAssigned(record),
     }));
+    // Shards of dropped databases are forgotten. What is in hand has its own record.
+    const living = new Set(this.#context.store.logShards);
+    for (const shard of this.#cursor.keys()) if (!living.has(shard)) this.#cursor.delete(shard);
     const cursor = { positions: this.#cursor, dropped: this.#dropped };
     writes.push({ key: keys.cursor, value: encodeCursor(cursor) });
-    if (ids !== undefined) writes.push({ key: keys.ids, value: encodeIds(ids) });
+    if (ids !== undefined) {
+      const doubtUntil = new Map([...ids.doubtUntil].filter(([shard]) => living.has(shard)));
+      writes.push({ key: keys.ids, value: encodeIds({ ...ids, doubtUntil }) });
+    }
     for (const number of changes.deletes) writes.push(deleteKey(keys.out(number)));
     return writes;
   }
