@@ -93,9 +93,9 @@ export interface SessionLink {
   /**
    * So many messages, at most, were gone before the session got to them: retention, a quota, an
    * operator, damage or `backlogMax`; or found no room at QoS 0; or a shared group of it has lost
-   * them. MQTT has no word for it.
+   * them. MQTT has no word for it. With `heard`, each connection is told so until one calls that.
    */
-  lost?(count: number): void;
+  lost?(count: number, heard?: () => void): void;
   /**
    * Ends the connection, with DISCONNECT and this reason in MQTT 5: 0x8E taken over, 0x97 an
    * expiry-0 session's queue is full. Then call `Session.detach` as for any lost connection: what

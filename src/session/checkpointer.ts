@@ -82,6 +82,13 @@ export class Checkpointer {
     });
   }
 
+  /** Resolves when what the session has changed by now is written, or has failed to be. */
+  async flush(session: Checkpointed): Promise<void> {
+    await new Promise<void>((resolve) => this.#submit(session, resolve));
+    // It may have been collected for a write that has only just begun.
+    await this.#writer.write(() => ({ writes: [], guards: [] }));
+  }
+
   /** The session is gone or writes its own last state. */
   forget(session: Checkpointed): void {
     this.#dirty.delete(session);
@@ -136,7 +143,7 @@ export class Checkpointer {
     for (const session of sessions) this.#submit(session);
   }
 
-  #submit(session: Checkpointed): void {
+  #submit(session: Checkpointed, then?: () => void): void {
     let settle: ((error: CodedError | undefined) => void) | undefined;
     this.#writer.submit({
       build: () => {
@@ -151,6 +158,7 @@ export class Checkpointer {
         settle?.(error);
         if (error !== undefined) this.#failed(session, error);
         else if (settle !== undefined) this.#phase("session.checkpointed");
+        then?.();
       },
     });
   }

@@ -118,7 +118,10 @@ export class Claiming {
     await context.groups.resolve(request.clientId, stored.inFlight);
     const tail = context.store.tail();
     const hasGone = hasGoneShards(stored.cursor, tail);
-    const cursor = hasGone ? livingCursor(stored, context.store.logShards) : stored.cursor;
+    const living = hasGone ? livingCursor(stored, context.store.logShards) : stored.cursor;
+    // Places in dropped databases stand for a report that is owed: they stay until it is heard.
+    const isOwed = hasGone && stored.dropped > 0 && link.lost !== undefined;
+    const cursor = isOwed ? stored.cursor : living;
     const claim = this.#claimRecord(request, stored.incarnation);
     const reservation = this.#createReservation(link, this.#inheritedIds(stored));
     const ids = reservation.renewal(this.#horizon(tail), stored.cursor);
@@ -139,9 +142,12 @@ export class Claiming {
     const epoch = await this.#claim(request.clientId, { writes, guards });
     reservation.committed(ids);
     context.counters.sessionsResumed++;
-    // What a dropped database has taken is not kept apart from earlier losses.
-    if (hasGone && stored.dropped > 0) link.lost?.(stored.dropped);
     const session = this.#session(request, link, { ...stored, cursor, claim, epoch }, reservation);
+    if (isOwed) {
+      const gone = [...cursor.keys()].filter((shard) => !living.has(shard));
+      // What a dropped database has taken is not kept apart from earlier losses.
+      link.lost?.(stored.dropped, session.forget.bind(session, gone));
+    }
     return { session, marked: fire?.marked };
   }
 

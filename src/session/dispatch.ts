@@ -262,6 +262,11 @@ export class Dispatch implements SubscriberPort<Subscription> {
     this.pump();
   }
 
+  forget(goneShards: readonly number[]): void {
+    for (const shard of goneShards) this.#cursor.delete(shard);
+    this.#moved();
+  }
+
   // -------------------------------------------------------------- messages come in
 
   offer(ttv: DeliverableTtv, matches: readonly Subscription[]): boolean {
@@ -299,9 +304,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
     const dup = choice.owed && reservation.inDoubt(shard, run.timeUs(0));
     if (dup && (choice.qos === 0 || !reservation.inDoubt(shard, lastUs))) return 0;
     if (choice.owed && !reservation.allows(shard, lastUs)) return 0;
-    if (
-      choice.qos === 1 ? !outbound.admits(run.frameBytes(0)) : choice.owed && link.isBackedUp?.()
-    ) {
+    const isAcked = choice.qos === 1;
+    if (isAcked ? !outbound.admits(run.frameBytes(0)) : choice.owed && link.isBackedUp?.()) {
       this.#liveWaits = true;
       this.renewIfWanted();
       return "full";
@@ -395,9 +399,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
   }
 
   #taken(choice: Choice): void {
-    const { jobs } = this.#parts;
     if (choice.owed) this.#moved();
-    if (!jobs.ready) return;
+    if (!this.#parts.jobs.ready) return;
     this.#turn = "retained";
     if (this.#pumps.isRunning) this.#pumps.run();
     else this.#pumps.soon(() => this.pump());
@@ -416,8 +419,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   }
 
   renewIfWanted(): void {
-    const { reservation, host } = this.#parts;
-    if (reservation.wanted) host.renew();
+    if (this.#parts.reservation.wanted) this.#parts.host.renew();
   }
 
   // -------------------------------------------------------------- what is not stored
@@ -560,10 +562,8 @@ export class Dispatch implements SubscriberPort<Subscription> {
   }
 
   #startLive(): Subscriber<Subscription> {
-    const filters = this.#parts.host.filters();
-    const { store } = this.#context;
-    return store.subscribe({
-      filters,
+    return this.#context.store.subscribe({
+      filters: this.#parts.host.filters(),
       positions: this.#cursor,
       port: this,
       acrossRoutes: true,

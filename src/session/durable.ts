@@ -187,6 +187,11 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     this.#dispatch.giveUp(shards);
   }
 
+  /** Its places in these, which are gone. */
+  forget(shards: readonly number[]): void {
+    this.#dispatch.forget(shards);
+  }
+
   /** What is refused for a newer claim ends the connection. */
   submit({ build, done }: StateOperation): void {
     this.#checkpointer.writer.submit({ build, done: this.#written.bind(this, done) });

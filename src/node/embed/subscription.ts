@@ -149,7 +149,7 @@ export async function openSubscription(
     options.signal?.throwIfAborted();
     session.open();
     session.sendRetained(results);
-    link.endAt(options.signal);
+    link.handOver(options.signal);
     return link;
   } catch (error) {
     await link.close();
@@ -174,6 +174,9 @@ class LoopLink implements SessionLink, InsideSubscription {
   /** Calls of `next`, in their order; bounded by the loop, which as a rule makes one at a time. */
   readonly #waiting: Waiting[] = [];
   #forgetSignal: () => void = () => undefined;
+  /** Ends the report of a dropped database, which is acknowledged like a message. */
+  #heard: (() => void) | undefined;
+  #isHandedOver = false;
   #isFull = false;
   #end: { readonly error: Error | undefined } | undefined;
   #closed: Promise<void> | undefined;
@@ -190,7 +193,9 @@ class LoopLink implements SessionLink, InsideSubscription {
     this.#session = session;
   }
 
-  endAt(signal: AbortSignal | undefined): void {
+  /** The program gets it, and `signal` ends it. */
+  handOver(signal: AbortSignal | undefined): void {
+    this.#isHandedOver = true;
     if (signal === undefined) return;
     const end = (): void => queueMicrotask(() => this.#finish(toError(signal.reason)));
     signal.addEventListener("abort", end, { once: true });
@@ -237,8 +242,9 @@ class LoopLink implements SessionLink, InsideSubscription {
     queueMicrotask(() => this.#complete(packetId));
   }
 
-  lost(count: number): void {
+  lost(count: number, heard?: () => void): void {
     if (this.#end === undefined) this.lostCount += count;
+    this.#heard ??= heard;
   }
 
   end(reasonCode: number): void {
@@ -263,11 +269,17 @@ class LoopLink implements SessionLink, InsideSubscription {
   acknowledge(): void {
     const delivery = this.#current;
     this.#current = undefined;
+    if (delivery !== undefined) this.#acknowledgeReport();
     if (delivery === undefined || delivery.qos === 0 || this.#end !== undefined) return;
     const { packetId, qos } = delivery;
     if (qos === 1) return void this.#session?.puback(packetId, 0);
     this.#unreleased = packetId;
     this.#session?.pubrec(packetId, 0);
+  }
+
+  #acknowledgeReport(): void {
+    if (this.#isHandedOver && this.#end === undefined) this.#heard?.();
+    this.#heard = undefined;
   }
 
   async return(): Promise<IteratorResult<InsideMessage>> {
@@ -285,6 +297,7 @@ class LoopLink implements SessionLink, InsideSubscription {
   }
 
   async #close(): Promise<void> {
+    this.#acknowledgeReport();
     this.#finish(undefined);
     const detached = this.#session?.detach({ kind: "disconnect", expiryS: undefined });
     const abandoned = new Promise<void>((resolve) => {

@@ -493,8 +493,10 @@ export class Inspector implements SessionInspector {
     });
     const session = attached(clientId);
     // One that has stopped counts nothing: it is soon a stored one, or another connection's.
-    if (session?.isStopped === false) session.giveUp(shards);
-    else if (outcome === cameBack) return cameBack;
+    if (session?.isStopped !== false) return outcome === cameBack ? cameBack : undefined;
+    session.giveUp(shards);
+    // Behind the drop nothing could say again what it has lost.
+    await context.checkpointer(store.state(clientId)).flush(session);
     return undefined;
   }
 

@@ -174,6 +174,63 @@ test("a loop hears what a database took that was dropped while nobody looped", a
   }
 });
 
+describe("the report of a dropped database", () => {
+  const options = { name: "n", windowMax: 1 };
+
+  /** Its backlog of 20 has gone while nobody looped. */
+  async function startBehindDrop() {
+    const started = await startWithDatabase();
+    const { subscribe, loop, publish, drop } = started;
+    await loop(await subscribe(["d/#", "a"], options));
+    await publish("d/a", numbers(20));
+    await drop();
+    await publish("a", numbers(2));
+    return started;
+  }
+
+  async function lostBehindCrash(world: BrokerWorld): Promise<number> {
+    await world.crash();
+    const { clock, broker } = world;
+    const inside = new InsideFace({ store: world.store.inner as LocalStore, clock, broker });
+    return (await clock.complete(inside.subscribe("a", options))).lostCount;
+  }
+
+  test("comes again behind a crash, until the loop has acknowledged a message", async () => {
+    const { world, subscribe } = await startBehindDrop();
+    await world.clock.complete((await subscribe("a", options)).next());
+    await world.advance(1000);
+    expect(await lostBehindCrash(world)).toBe(20);
+  });
+
+  test("does not come again behind that", async () => {
+    const { world, subscribe } = await startBehindDrop();
+    const messages = await subscribe("a", options);
+    await world.clock.complete(messages.next());
+    messages.acknowledge();
+    await world.advance(1000);
+    expect(await lostBehindCrash(world)).toBe(0);
+  });
+
+  test("outlives a subscribe that fails", async () => {
+    const { world, inside, subscribe } = await startBehindDrop();
+    const abort = new AbortController();
+    const failing = inside.subscribe("a", { ...options, signal: abort.signal });
+    await world.advance(0);
+    abort.abort(new Error("not now"));
+    await expect(world.clock.complete(failing)).rejects.toThrow("not now");
+    expect((await subscribe("a", options)).lostCount).toBe(20);
+  });
+
+  test("outlives a crash right behind the drop, where a loop was open", async () => {
+    const { world, subscribe, publish, drop } = await startWithDatabase();
+    await subscribe("d/#", options);
+    await publish("d/a", numbers(20));
+    await world.advance(1000);
+    await drop();
+    expect(await lostBehindCrash(world)).toBeGreaterThanOrEqual(19);
+  });
+});
+
 describe("what its shared group loses", () => {
   test("is told to each loop that is a member, and to no other", async () => {
     const { subscribe, publish, drop } = await startWithDatabase();
