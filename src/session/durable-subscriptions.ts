@@ -145,7 +145,7 @@ export class DurableSubscriptions {
   }
 
   unsubscribe(filters: readonly string[]): Promise<readonly boolean[]> {
-    if (!this.#context.store.isShared && !this.#isWaiting) return this.#unsubscribe(filters);
+    if (!this.#context.store.isShared && !this.#isWaiting()) return this.#unsubscribe(filters);
     this.#batches ??= new RequestBatches();
     return this.#batches.join("unsubscribe", filters, (all) => {
       this.#throwIfStopped();
@@ -168,13 +168,14 @@ export class DurableSubscriptions {
     if (isStopped) throw sessionErrors.stopped({ clientId: JSON.stringify(clientId) });
   }
 
-  get #isWaiting(): boolean {
+  #isWaiting(): boolean {
     return this.#batches?.isIdle === false;
   }
 
   /** A start that found a member's row beside those of a group that has ended would revive it. */
   #subscribeAlone(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {
-    if (!this.#isWaiting && !this.#removalFor(subscriptions)) return this.#subscribe(subscriptions);
+    if (!this.#isWaiting() && !this.#removalFor(subscriptions))
+      return this.#subscribe(subscriptions);
     this.#batches ??= new RequestBatches();
     return this.#batches.join("subscribe", subscriptions, async (all) => {
       for (let wait = this.#removalFor(all); wait; wait = this.#removalFor(all)) await wait;

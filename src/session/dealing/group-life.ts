@@ -10,10 +10,10 @@
 
 import type { MapGuard, MapShard, MapWrite, Positions, Store } from "../../store/index.ts";
 import { encodeCursor, encodeGroup } from "../core/records.ts";
-import { decodeStart, readRepairs } from "../groups/damage.ts";
 import { readStoredGroup, type StoredGroup } from "../groups/stored-group.ts";
 import { groupKeys } from "../keys.ts";
 import { deleteKey } from "../stored-session.ts";
+import { decodeStart, readRepairs } from "./start-row.ts";
 
 /** Deletes of one write. */
 const removedMax = 900;

@@ -4,9 +4,9 @@
 import { isCodedError } from "../../base/index.ts";
 import { followRows, type MapShard, type Positions } from "../../store/index.ts";
 import { decodeGroup, decodeSubscription } from "../core/records.ts";
-import { decodeStart } from "../groups/damage.ts";
 import { sharedTopicFilter } from "../groups/member.ts";
 import { groupClaimSuffix, groupPrefix, groupStartSuffix, subscriptionPrefix } from "../keys.ts";
+import { decodeStart } from "./start-row.ts";
 
 export class GroupRows {
   readonly #claimed = new Set<string>();

@@ -17,34 +17,9 @@ import { groupKeys } from "../keys.ts";
 import { eachEntry } from "../listing.ts";
 import { deleteKey } from "../stored-session.ts";
 
-type OnCorrupt = (key: string, error: unknown) => void;
+export type OnCorrupt = (key: string, error: unknown) => void;
 
-/** Of the row `start`. Where it is damaged the cursor counts as bringing all that is stored. */
-export function decodeStart(value: Uint8Array): Positions {
-  try {
-    return decodeCursor(value).positions;
-  } catch (error) {
-    if (!isCodedError(error, "SESSION_RECORD_CORRUPT")) throw error;
-    return new Map();
-  }
-}
-
-/** None as a rule. REQUIRES: former dealers are fenced, and what they dealt is applied here. */
-export async function readRepairs(
-  store: Store,
-  name: string,
-  onCorrupt: OnCorrupt,
-): Promise<MapWrite[]> {
-  const shard = store.state(name);
-  const start = await shard.get(groupKeys(name).start);
-  if (start === undefined) return [];
-  const value = encodeCursor({ positions: decodeStart(start.value), dropped: 0 });
-  const writes = isDamaged(start, decodeCursor, onCorrupt) ? [{ key: start.key, value }] : [];
-  const spare = { cursor: value, sentUntil: store.tail() };
-  return [...writes, ...(await readProgressRepairs(shard, name, spare, onCorrupt))];
-}
-
-/** The same at a node by itself, which has no row `start`, before its logs are open. */
+/** None as a rule. At a node by itself, which has no row `start`, before its logs are open. */
 export async function readRepairsAtStart(
   store: Store,
   name: string,
@@ -63,7 +38,7 @@ export async function readRepairsAtStart(
   return [...writes, ...(await readProgressRepairs(shard, name, spare, onCorrupt))];
 }
 
-async function readProgressRepairs(
+export async function readProgressRepairs(
   shard: MapShard,
   name: string,
   spare: { readonly cursor: Buffer; readonly sentUntil: Positions },
@@ -88,7 +63,7 @@ async function readProgressRepairs(
   return writes;
 }
 
-function isDamaged(
+export function isDamaged(
   row: MapEntry | undefined,
   decode: (value: Buffer) => unknown,
   onCorrupt: OnCorrupt,
