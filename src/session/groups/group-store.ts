@@ -53,6 +53,8 @@ export interface GroupHost {
   finished(assignment: Assignment): void;
   /** Members may be able to go on, or the group to end. */
   ready(): void;
+  /** So many were gone from the store before they were dealt, or acked. */
+  missed?(count: number): void;
   /** It is tried again, unless the store is closed now. */
   writeFailed?(): void;
 }
@@ -277,6 +279,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
 
   lost(count: number): void {
     this.#dropped += count;
+    this.#host.missed?.(count);
     this.#cursorChanged = true;
     this.#changed(false);
   }
@@ -397,9 +400,15 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
       key: keys.out(assignment.number),
       value: encodeAssigned(record),
     }));
+    // Shards of dropped databases are forgotten. What is in hand has its own record.
+    const living = new Set(this.#context.store.logShards);
+    for (const shard of this.#cursor.keys()) if (!living.has(shard)) this.#cursor.delete(shard);
     const cursor = { positions: this.#cursor, dropped: this.#dropped };
     writes.push({ key: keys.cursor, value: encodeCursor(cursor) });
-    if (ids !== undefined) writes.push({ key: keys.ids, value: encodeIds(ids) });
+    if (ids !== undefined) {
+      const doubtUntil = new Map([...ids.doubtUntil].filter(([shard]) => living.has(shard)));
+      writes.push({ key: keys.ids, value: encodeIds({ ...ids, doubtUntil }) });
+    }
     for (const number of changes.deletes) writes.push(deleteKey(keys.out(number)));
     return writes;
   }

@@ -9,7 +9,7 @@
 // connected to take it; without anybody the backlog goes, as with UNSUBSCRIBE. What members still hold
 // then is kept in memory only: if it comes back it is dealt again, or counted as dropped.
 
-import { type CodedError, SlimMap, SlimSet } from "../../base/index.ts";
+import { isCodedError, SlimMap, SlimSet, sleep } from "../../base/index.ts";
 import type { DeliverableTtv, Positions, Ttv } from "../../store/index.ts";
 import type { GroupSummary, LiveTarget, Subscription } from "../api.ts";
 import type { SessionContext } from "../context.ts";
@@ -44,6 +44,9 @@ class Connected implements Candidate {
   }
 }
 
+/** Not doubled: a stop and a SUBSCRIBE to the group wait for it. */
+const removalRetryMs = 1000;
+
 export type GroupEvents = {
   readonly emptied: (group: SharedGroup) => void;
   /** It has to hear from the session of a client. */
@@ -62,6 +65,10 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
   readonly #connected = new SlimMap<Member, Connected>();
   /** The same by place; made anew for the first message behind a departure. */
   #places: Connected[] | undefined;
+  /** Those of them that can be told of losses; as a rule none. */
+  readonly #hearing = new SlimSet<Member>();
+  /** Stored messages that were lost while there was none: the next one hears of them. */
+  #untoldCount = 0;
   /** Durable sessions with a subscription above QoS 0, by their level in keys. */
   readonly #durableMembers = new Set<string>();
   /** Client id -> what may or may not be bound in its session. */
@@ -91,7 +98,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     this.#choice = new MemberChoice(context.settings.sharedStrategy);
     this.#returned = new Returned(context, names.name, {
       ready: () => this.ready(),
-      lost: (count) => this.#stored?.lost(count),
+      lost: (count) => (this.#stored ? this.#stored.lost(count) : this.missed(count)),
+      dropped: () => this.#tell(1),
     });
   }
 
@@ -102,6 +110,11 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
   /** Resolves when what makes the group durable is durable itself. */
   get created(): Promise<void> {
     return this.#created;
+  }
+
+  /** As `Groups.removal`. */
+  get removal(): Promise<void> | undefined {
+    return this.#endingCount > 0 ? this.#ending : undefined;
   }
 
   /** Messages that wait in memory only. */
@@ -218,6 +231,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     const connected = new Connected(member, subscription);
     this.#connected.set(member, connected);
     this.#places?.push(connected);
+    if (member.hearer !== undefined) this.#hearing.add(member);
+    if (this.#untoldCount > 0) this.missed(0);
     if (isFirst) {
       const everything = { noLocal: false, retainAsPublished: true, retainHandling: 2 } as const;
       const own = { filter: this.filter, qos: 2, identifier: 0, ...everything } as const;
@@ -228,6 +243,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
 
   disconnect(member: Member): void {
     if (!this.#connected.delete(member)) return;
+    this.#hearing.delete(member);
     this.#places = undefined;
     // What waited for this one is for the others now, or for nobody.
     if (this.#connected.size > 0) return void this.freed();
@@ -347,7 +363,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     }
     if (tooLarge > 0) this.#context.counters.tooLargeDropped++;
     else if (denied > 0) this.#context.counters.deniedDropped++;
-    else this.#context.counters.groupMessagesDropped++;
+    else this.dropped();
     return "refused";
   }
 
@@ -355,8 +371,10 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
   #wait(message: Ttv): void {
     const { counters } = this.#context;
     if (message.qos > 0 && !this.#returned.hasLive) counters.memoryQueuesBegun++;
-    if (message.qos === 0) counters.qos0Dropped++;
-    else this.#returned.addLive(keepMessage(message), false);
+    if (message.qos === 0) {
+      counters.qos0Dropped++;
+      this.#tell(1);
+    } else this.#returned.addLive(keepMessage(message), false);
     this.#context.memoryQueues.relieve();
   }
 
@@ -388,13 +406,28 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
   }
 
   copyReturned(message: Ttv | undefined, sent: boolean): void {
-    if (message === undefined || this.#connected.size === 0) {
-      this.#context.counters.groupMessagesDropped++;
-      return;
-    }
+    if (message === undefined || this.#connected.size === 0) return this.dropped();
     this.#context.counters.groupMessagesReturned++;
     this.#returned.addLive(message, sent);
     this.ready();
+  }
+
+  missed(count: number): void {
+    this.#untoldCount += count;
+    if (this.#hearing.size === 0) return;
+    this.#tell(this.#untoldCount);
+    this.#untoldCount = 0;
+  }
+
+  /** One message that no member will get. */
+  dropped(): void {
+    this.#context.counters.groupMessagesDropped++;
+    this.#tell(1);
+  }
+
+  /** Any of them might have got these. */
+  #tell(count: number): void {
+    for (const { hearer } of this.#hearing.values()) hearer?.lost?.(count);
   }
 
   #doubt(clientId: string, assignment: Assignment): void {
@@ -466,7 +499,6 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
   }
 
   #end(store: GroupStore): void {
-    const { logger } = this.#context;
     store.close();
     this.#stored = undefined;
     this.#passed = new Map(store.cursor);
@@ -475,19 +507,30 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     }
     this.#dropReturned();
     this.#unsure.clear();
+    this.#untoldCount = 0;
     this.#context.store.interest.remove(this.filter);
     this.#endingCount++;
     this.#ending = this.#created
-      .then(() => store.remove())
-      .catch((error: CodedError) => {
-        // Found and removed by whoever makes the group again, or by the next start.
-        logger.warn("session.group_not_removed", { group: this.clientId, error });
-      })
+      .then(() => this.#remove(store))
       .then(() => {
         store.assignments.release();
         this.#endingCount--;
         this.#endIfOver();
       });
+  }
+
+  /** Never rejects. What is left is removed by who makes the group again, or by the next start. */
+  async #remove(store: GroupStore): Promise<void> {
+    const { clock, logger } = this.#context;
+    do {
+      try {
+        return await store.remove();
+      } catch (error) {
+        logger.warn("session.group_not_removed", { group: this.clientId, error });
+        if (!isCodedError(error) || !["retry", "limit"].includes(error.kind)) return;
+      }
+      await sleep(clock, removalRetryMs);
+    } while (!this.#closed);
   }
 
   /** At the end of the broker. REQUIRES: no member is connected. */
