@@ -15,7 +15,7 @@ export const outlinedLevelsMax = 32;
 type Level = {
   /** How many filters name each. */
   readonly words: Map<string, number>;
-  /** Those that found no room there. */
+  /** Those that found no room there, also for a word that it has. */
   others: number;
 };
 
@@ -28,7 +28,9 @@ export class Outlines {
       this.#levels[at] ??= { words: new Map(), others: 0 };
       const level = this.#levels[at] as Level;
       if (isWildcard(word)) continue;
-      const count = level.words.get(word);
+      // Not asked in vain for each of a million devices: a Map keeps a copy of what it is asked for.
+      const isOver = level.others > 0 && level.words.size >= levelWordsMax;
+      const count = isOver ? undefined : level.words.get(word);
       if (count !== undefined) level.words.set(word, count + 1);
       else if (level.words.size < levelWordsMax) level.words.set(ownWord(word), 1);
       else level.others++;

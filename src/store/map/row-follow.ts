@@ -62,7 +62,8 @@ class RowFollow implements MapWatcher {
     const touched = new Map<string, boolean>();
     this.#touched = touched;
     await this.#shard.scan(this.#prefix, (key, value) => {
-      if (this.#touched !== touched || touched.has(key)) return;
+      // An empty Map too would keep a copy of what it is asked for.
+      if (this.#touched !== touched || (touched.size > 0 && touched.has(key))) return;
       there?.add(key);
       this.#follower.put(key, value);
     });

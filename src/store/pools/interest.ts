@@ -145,7 +145,9 @@ export class InterestTable<Use> implements InterestFace {
     // Its row was removed with the last subscription, or never was; unless that is still to be done.
     // It stays among those then: a checkpoint that is under way may have passed its new place.
     for (let ordinal = 0; ordinal < this.#gone.length; ordinal++) {
-      const isGone = this.#gone[ordinal]?.has(filter);
+      const gone = this.#gone[ordinal];
+      // An empty Set too would keep a copy of what it is asked for.
+      const isGone = gone !== undefined && gone.size > 0 && gone.has(filter);
       this.#times().mark(ordinal, row, isGone ? rowState.stale : rowState.missing);
     }
     return row;
