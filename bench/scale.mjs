@@ -4,6 +4,7 @@
 //   --runs 9                the median of so many runs counts
 //   --dir bench-data        a folder on a real disk; tmpfs is refused
 //   --save NAME             keeps the lines, tables and plots under this name in bench/results
+//   --perf                  one more run of each last point under Linux's perf: where its CPU went
 //   --smoke                 the first point of each series, once and small: shows that the bench works
 //
 // Cost is CPU of the broker, all its threads, by message handled. Each point has a broker of its own,
@@ -20,6 +21,7 @@ import { readArguments, refuse, wantedBy, workDir } from "./support/arguments.mj
 import { brokerOf, startBroker } from "./support/brokers.mjs";
 import { buildLoad, faultsOf, handledBy, median, runLoad } from "./support/load.mjs";
 import { conditions, has, loadNow, rested, settle } from "./support/machine.mjs";
+import { forgetNames, perfNodeArgs, profileOf, recording } from "./support/perf.mjs";
 import { linePlot } from "./support/plot.mjs";
 import { scaleSeries } from "./support/scale-series.mjs";
 
@@ -28,6 +30,7 @@ const values = readArguments(import.meta.url, {
   max: { type: "string", default: "1000000" },
   runs: { type: "string", default: "9" },
   dir: { type: "string", default: "bench-data" },
+  perf: { type: "boolean", default: false },
   save: { type: "string" },
   smoke: { type: "boolean", default: false },
 });
@@ -124,6 +127,18 @@ async function takeTurn(series, point, isLast) {
   }
 }
 
+/** By the names of its costs. Connecting and leaving are in them. */
+async function profilesAt(series, { n, broker, costs }, file) {
+  const profiles = {};
+  for (const cost of costs) {
+    const name = cost.same ? await prepare(broker, series, n) : nextName();
+    await rested(broker.pid, 1000 * timeoutS);
+    await runLoad(cost.args, { broker, core: cores.load, name, timeoutS, within: recording(file) });
+    profiles[cost.name] = await profileOf(broker, file);
+  }
+  return profiles;
+}
+
 async function measure(series, dir) {
   const [brokers, points] = [[], []];
   try {
@@ -132,6 +147,7 @@ async function measure(series, dir) {
         dir: join(dir, String(n)),
         core: cores.broker,
         extra: series.settings?.(n, dir),
+        nodeArgs: values.perf ? perfNodeArgs : [],
       };
       brokers.push(await startBroker(brokerOf("flagstone"), place));
       points.push(await pointAt(brokers.at(-1), series, n));
@@ -139,15 +155,18 @@ async function measure(series, dir) {
     if (!isSmoke) await sleep(series.restMs ?? 0);
     for (let left = runs; left > 0; left--)
       for (const point of points) await takeTurn(series, point, left === 1);
+    const last = points.at(-1);
+    if (values.perf) last.profiles = await profilesAt(series, last, join(dir, "perf.data"));
   } finally {
     for (const broker of brokers) await broker.stop();
+    if (values.perf) brokers.forEach(forgetNames);
     rmSync(dir, { recursive: true, force: true });
   }
-  for (const { n, costs, memory } of points) {
+  for (const { n, costs, memory, profiles } of points) {
     const byName = (of) => Object.fromEntries(costs.map(({ name, found }) => [name, of(found)]));
     const costUs = byName((found) => median(found, "us").us);
     const runsUs = byName((found) => found.map(({ us }) => us));
-    emit({ series: series.name, n, costUs, runsUs, ...memory });
+    emit({ series: series.name, n, costUs, runsUs, ...memory, profiles });
   }
 }
 
@@ -208,6 +227,7 @@ function save(name, done) {
 const wanted = wantedBy(values.only, scaleSeries);
 const done = scaleSeries.filter((series) => wanted(series.name) && pointsOf(series).length > 0);
 if (done.length === 0) refuse("--max is below the first point of each series");
+if (values.perf && !has("perf")) refuse("--perf needs Linux's perf (Debian: linux-perf)");
 const root = await workDir(values.dir);
 buildLoad();
 const facts = await conditions(root);

@@ -5,6 +5,8 @@ import { execFile } from "node:child_process";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { expect, test } from "vitest";
+import { levelWordsMax } from "../../src/topic/outlines.ts";
+import { withTemporaryFolder } from "../support/temporary-folder.ts";
 
 const program = fileURLToPath(new URL("programs/shapes.mjs", import.meta.url));
 const clients = 200;
@@ -16,6 +18,16 @@ test("no connection and no session has a hidden class of its own", async () => {
   // Half of the sessions are durable: one class for each of either kind would show.
   expect(gained).toBeLessThan(clients / 2);
 });
+
+test("a start asks no built-in table for a text of each session", () =>
+  withTemporaryFolder(async (dir) => {
+    const asking = fileURLToPath(new URL("programs/asked-texts.mjs", import.meta.url));
+    const sessions = 4000;
+    const { stdout } = await promisify(execFile)(process.execPath, [asking, dir, String(sessions)]);
+    // So many of their filters have a word in the outlines: the sessions were loaded.
+    expect(Number(stdout)).toBeGreaterThan(levelWordsMax);
+    expect(Number(stdout)).toBeLessThan(sessions / 2);
+  }));
 
 test("what passes through a slim table that has grown old dies young", async () => {
   const worn = fileURLToPath(new URL("programs/worn-tables.mjs", import.meta.url));
