@@ -7,6 +7,7 @@ import { isCodedError } from "../../base/index.ts";
 import type { MapEntry, MapTransaction, MapWrite } from "../api.ts";
 import { invalid, isText } from "../arguments.ts";
 import { storeErrors } from "../errors.ts";
+import { mapKeyError } from "./keys.ts";
 
 /** What a transaction wants to commit. */
 export type Commit = {
@@ -34,15 +35,12 @@ const underWayBytesMax = 256 * 1024 * 1024;
 /** Transactions that have not ended, and what they have put. */
 export type UnderWay = { count: number; sizeBytes: number };
 
-/** What a transaction reads from. */
-export interface TransactionSource {
+/** What a transaction reads from and commits to. */
+export interface TransactionHost {
   /** Reads from now on see everything applied up to here. */
   readUs(): number;
   get(key: string): Promise<MapEntry | undefined>;
   list(prefix: string, options: { countMax: number }): Promise<MapEntry[]>;
-}
-
-export interface TransactionHost extends TransactionSource {
   commit(commit: Commit): Promise<number>;
   /** Resolves when reading again can show something new. */
   afterConflict(): Promise<void>;
@@ -134,7 +132,7 @@ export class TransactionRunner {
 export type TransactionBody<T> = (tx: MapTransaction) => Promise<T>;
 
 class Transaction implements MapTransaction {
-  readonly #source: TransactionHost;
+  readonly #host: TransactionHost;
   readonly #underWay: UnderWay;
   readonly #attempt: number;
   readonly #readUs: number;
@@ -146,28 +144,27 @@ class Transaction implements MapTransaction {
   #bytes = 0;
   #hasEnded = false;
 
-  constructor(source: TransactionHost, attempt: number, underWay: UnderWay) {
-    this.#source = source;
+  constructor(host: TransactionHost, attempt: number, underWay: UnderWay) {
+    this.#host = host;
     this.#underWay = underWay;
     this.#attempt = attempt;
-    this.#readUs = source.readUs();
+    this.#readUs = host.readUs();
   }
 
   async get(key: string): Promise<MapEntry | undefined> {
     this.#remember(this.#keys, key);
-    return this.#source.get(key);
+    return this.#host.get(key);
   }
 
   async list(prefix: string, countMax: number): Promise<MapEntry[]> {
     this.#remember(this.#prefixes, prefix);
-    return this.#source.list(prefix, { countMax });
+    return this.#host.list(prefix, { countMax });
   }
 
   put(key: string, value: Uint8Array): void {
-    // Without a value it would delete.
-    if (value === undefined) throw invalid("a value", "bytes");
-    // A copy: the caller may use its memory again before the commit, which refuses what is no bytes.
-    this.#schedule([key], value instanceof Uint8Array ? Buffer.from(value) : value);
+    if (!(value instanceof Uint8Array)) throw invalid("a value", "bytes");
+    // A copy: the caller may use its memory again before the commit.
+    this.#schedule([key], Buffer.from(value));
   }
 
   delete(key: string): void {
@@ -223,15 +220,17 @@ class Transaction implements MapTransaction {
     if (this.#hasEnded) throw invalid("tx", "running");
     let [operations, bytes] = [this.#writes.size, this.#bytes];
     for (const key of keys) {
+      // Not left to the commit: what has no length would spoil the sum of all transactions.
+      const keyError = mapKeyError(key);
+      if (keyError !== undefined) throw keyError;
       if (!this.#writes.has(key)) operations++;
-      // The commit refuses what has no length; until then it must not spoil the sum of all.
-      bytes += key.length + (value?.length ?? 0) || 0;
+      bytes += key.length + (value?.length ?? 0);
     }
     const error = limitError(operations, bytes);
     if (error !== undefined) throw error;
     const allBytes = this.#underWay.sizeBytes + bytes - this.#bytes;
     if (allBytes > underWayBytesMax) {
-      this.#source.refused?.();
+      this.#host.refused?.();
       const limit = "bytes of all transactions under way";
       throw storeErrors.limitReached({ limit, max: underWayBytesMax });
     }

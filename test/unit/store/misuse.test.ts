@@ -300,4 +300,13 @@ describe("transactions that are not awaited", () => {
     expect([...byCode.keys()]).toEqual(["taken", "STORE_LIMIT_REACHED"]);
     expect(byCode.get("STORE_LIMIT_REACHED")).toEqual([268, 269]);
   });
+
+  test("are not refused for a value that was no bytes", async () => {
+    const m = machine();
+    const { store } = await m.boot();
+    const large = put("k", Buffer.alloc(268_000));
+    const calls = [large, put("k", { length: "9" })].map((call) => codeOf(call(store)));
+    expect((await m.clock.complete(Promise.all(calls)))[1]).toBe("STORE_ARGUMENT_INVALID");
+    await m.clock.complete(put("k", Buffer.alloc(1_000_000))(store));
+  });
 });

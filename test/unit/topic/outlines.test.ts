@@ -39,6 +39,15 @@ test("a level is left as it is while a word of it has found no room", () => {
   expect([outlines.of("d/late/x"), outlines.of("d/1/x")]).toEqual(["d/+/+", "d/1/+"]);
 });
 
+test("a word that is named again at a full level stays until its last filter has gone", () => {
+  const outlines = outlinesOf(...Array.from({ length: levelWordsMax + 1 }, (_, n) => `d/${n}`));
+  outlines.add(parseTopicFilter("d/0/#"));
+  for (const filter of ["d/0", `d/${levelWordsMax}`]) outlines.remove(parseTopicFilter(filter));
+  expect(outlines.of("d/0")).toBe("d/0");
+  outlines.remove(parseTopicFilter("d/0/#"));
+  expect([outlines.of("d/0"), outlines.of("d/1")]).toEqual(["d/+", "d/1"]);
+});
+
 test("very deep levels are left as they are", () => {
   const deep = "+/".repeat(outlinedLevelsMax);
   const topic = `${"x/".repeat(outlinedLevelsMax)}a/b`;
