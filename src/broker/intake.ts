@@ -22,7 +22,7 @@ export const intakeBytesMax = 2 * 1024 * 1024;
 export const watchedBytesMin = 32 * 1024;
 /** Less than a record of TLS, which may be the first of many. */
 export const smallBurstBytesMax = 12 * 1024;
-/** What a PUBLISH weighs at least: of tiny ones a few kilobytes are as much work as a large burst. */
+/** What a PUBLISH weighs at least: kilobytes of tiny ones are as much work as a large burst. */
 const publishBytesMin = 96;
 /** So many fill the line of portions, where who has little to say would wait behind them. */
 export const portionWaitersMax = 32;

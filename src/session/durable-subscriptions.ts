@@ -174,11 +174,12 @@ export class DurableSubscriptions {
 
   /** A start that found a member's row beside those of a group that has ended would revive it. */
   #subscribeAlone(subscriptions: readonly Subscription[]): Promise<readonly SubscribeResult[]> {
-    if (!this.#isWaiting() && !this.#removalFor(subscriptions))
-      return this.#subscribe(subscriptions);
+    const mustWait = this.#isWaiting() || this.#removalFor(subscriptions) !== undefined;
+    if (!mustWait) return this.#subscribe(subscriptions);
     this.#batches ??= new RequestBatches();
     return this.#batches.join("subscribe", subscriptions, async (all) => {
-      for (let wait = this.#removalFor(all); wait; wait = this.#removalFor(all)) await wait;
+      // While one is removed another may end.
+      while (this.#removalFor(all) !== undefined) await this.#removalFor(all);
       this.#throwIfStopped();
       return this.#subscribe(all);
     });

@@ -28,7 +28,7 @@ export class Outlines {
       this.#levels[at] ??= { words: new Map(), others: 0 };
       const level = this.#levels[at] as Level;
       if (isWildcard(word)) continue;
-      // Not asked in vain for each of a million devices: a Map keeps a copy of what it is asked for.
+      // Not asked for each of a million devices: a Map keeps a copy of what it is asked for.
       const isOver = level.others > 0 && level.words.size >= levelWordsMax;
       const count = isOver ? undefined : level.words.get(word);
       if (count !== undefined) level.words.set(word, count + 1);

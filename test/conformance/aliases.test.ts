@@ -51,7 +51,7 @@ describe("topic aliases", () => {
     await client.expectRefused(0x94);
   });
 
-  test("an alias stands for 1,024 bytes at most, or 0x97; a topic without one may be longer", async () => {
+  test("an alias for more than 1,024 bytes is 0x97; other topics may be longer", async () => {
     const client = await connected("p", 5);
     client.send(publish5("é".repeat(512), "x", { properties: alias(1) }));
     client.send(publish5("a".repeat(60_000), "x", { qos: 1, id: 1 }));

@@ -400,7 +400,8 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
       key: keys.out(assignment.number),
       value: encodeAssigned(record),
     }));
-    // Shards of dropped databases are forgotten. What is in hand has its own record.
+    // Any other is of a dropped database: `logShards` also has those that are not open yet, and a
+    // dealer begins behind a barrier of the catalogue. What is in hand has its own record.
     const living = new Set(this.#context.store.logShards);
     for (const shard of this.#cursor.keys()) if (!living.has(shard)) this.#cursor.delete(shard);
     const cursor = { positions: this.#cursor, dropped: this.#dropped };

@@ -44,7 +44,7 @@ class Connected implements Candidate {
   }
 }
 
-/** Not doubled: a stop and a SUBSCRIBE to the group wait for it. */
+/** No backoff: a stop and a SUBSCRIBE to the group wait for it. */
 const removalRetryMs = 1000;
 
 export type GroupEvents = {
@@ -232,7 +232,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     this.#connected.set(member, connected);
     this.#places?.push(connected);
     if (member.hearer !== undefined) this.#hearing.add(member);
-    if (this.#untoldCount > 0) this.missed(0);
+    this.#tellUntold();
     if (isFirst) {
       const everything = { noLocal: false, retainAsPublished: true, retainHandling: 2 } as const;
       const own = { filter: this.filter, qos: 2, identifier: 0, ...everything } as const;
@@ -370,11 +370,13 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
   /** Live, and nobody has room now. */
   #wait(message: Ttv): void {
     const { counters } = this.#context;
-    if (message.qos > 0 && !this.#returned.hasLive) counters.memoryQueuesBegun++;
     if (message.qos === 0) {
       counters.qos0Dropped++;
       this.#tell(1);
-    } else this.#returned.addLive(keepMessage(message), false);
+    } else {
+      if (!this.#returned.hasLive) counters.memoryQueuesBegun++;
+      this.#returned.addLive(keepMessage(message), false);
+    }
     this.#context.memoryQueues.relieve();
   }
 
@@ -414,7 +416,11 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
 
   missed(count: number): void {
     this.#untoldCount += count;
-    if (this.#hearing.size === 0) return;
+    this.#tellUntold();
+  }
+
+  #tellUntold(): void {
+    if (this.#untoldCount === 0 || this.#hearing.size === 0) return;
     this.#tell(this.#untoldCount);
     this.#untoldCount = 0;
   }

@@ -34,8 +34,8 @@ function burst(count: number, sizeBytes = 1024, topic = "t"): Buffer {
 async function start(count: number, more = {}) {
   const settings = { inboundTotalBytesMax: mib, ...more };
   const world = await BrokerWorld.start({ isWhole: true, settings });
-  (await world.connect("s", { properties: { sessionExpiryS: 60 } })).subscribe("t/#").autoAck =
-    false;
+  const reader = await world.connect("s", { properties: { sessionExpiryS: 60 } });
+  reader.subscribe("t/#").autoAck = false;
   const ended: number[] = [];
   const nothing = (): void => undefined;
   const calls = { write: nothing, pause: nothing, resume: nothing, destroy: nothing };

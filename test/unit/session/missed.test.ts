@@ -24,7 +24,7 @@ test.each(["t", "$share/g/t"])("a loss of %s is not told again behind a crash", 
   expect(world.sessions.counters.missed).toBe(0);
 });
 
-test("a shared group forgets its places in databases that were dropped, and no others", async () => {
+test("a shared group forgets its places in dropped databases, and no others", async () => {
   const shared = "$share/g/#";
   const world = await World.start({ machineSeed: 1 });
   const { clock } = world;

@@ -13,7 +13,7 @@ function payloadsOf(client: TestClient): string[] {
   return published.map((line) => line.split(" ").at(-1)!);
 }
 
-/** Its only member has just been told that it has left, with one message in hand and one waiting. */
+/** Its only member has just left, with one message in hand and one waiting. */
 async function endingGroup(world: World, qos: 1 | 2 = 1, beforeEnd?: () => void) {
   const first = await world.client("first").connect({ receiveMaximum: 1 });
   const next = await world.client("next").connect();
