@@ -64,6 +64,8 @@ export type BrokerSettings = {
   readonly sysIntervalMs: number;
   /** Longest client identifier: it is part of storage keys. Beyond: 0x85. */
   readonly clientIdBytesMax: number;
+  /** Longest filter of a SUBSCRIBE (docs/decisions/193-long-filters.md). Beyond: 0x97. */
+  readonly filterBytesMax: number;
   /** Topics whose subscribers are remembered; all are forgotten when one more comes. */
   readonly topicCacheMax: number;
   /** First levels of the broker's own topics: clients cannot publish to them. */
@@ -118,6 +120,7 @@ export const brokerSettingsDefault: BrokerSettings = {
   devices: [],
   sysIntervalMs: 10_000,
   clientIdBytesMax: 1024,
+  filterBytesMax: 4096,
   topicCacheMax: 10_000,
   closedPrefixes: ["$SYS", "$flagstone", "$internal"],
   readablePrefixes: ["$SYS", "$flagstone"],

@@ -43,7 +43,7 @@ export type SubscribePathParts = {
   readonly sys: Pick<SysTopics, "greet">;
   readonly settings: Pick<
     BrokerSettings,
-    "subscribeWaitMs" | "subscribesMax" | "denySubscribeCode"
+    "subscribeWaitMs" | "subscribesMax" | "denySubscribeCode" | "filterBytesMax"
   >;
   /** SUBACK says that other nodes send what is published there. */
   readonly peers: Pick<LivePeers, "settled"> | undefined;
@@ -267,6 +267,12 @@ export class SubscribePath {
     if (filter === undefined) return reason.topicFilterInvalid;
     const { rights, owner, settings, log } = this.#parts;
     const { client } = owner;
+    const { filterBytesMax } = settings;
+    const sizeBytes = Buffer.byteLength(text);
+    if (sizeBytes > filterBytesMax) {
+      log.warn("broker.filter_too_long", { clientId: client.clientId, sizeBytes, filterBytesMax });
+      return reason.quotaExceeded;
+    }
     // Of a shared subscription the filter inside counts.
     if (rights.may("subscribe", client, filter.filter.text)) return undefined;
     log.warn("broker.subscribe_denied", { clientId: client.clientId, filter: text });

@@ -238,6 +238,7 @@ export function brokerSettings({ mqtt, protection, devices, cluster }: Settings)
     connectionsMax: mqtt.connectionsMax,
     preAuthSocketsPerAddress: mqtt.preAuthSocketsPerAddress,
     clientIdBytesMax: mqtt.clientIdBytesMax,
+    filterBytesMax: mqtt.filterBytesMax,
     connectionsPerAddressMax: protection.connectionsPerAddress,
     connectsPerS: protection.connectRate,
     connectsPerSPerAddress: protection.connectRatePerAddress,

@@ -19,7 +19,7 @@ import {
 } from "../support/mqtt-bytes.ts";
 import type { ProtocolLevel, RawClient } from "../support/raw-client.ts";
 
-const broker = sharedBroker();
+const broker = sharedBroker(["--set", "mqtt.filterBytesMax=65535B"]);
 const malformed = 0x81;
 const protocolError = 0x82;
 

@@ -337,3 +337,13 @@ test("a subscription that stands loses no retained messages to a repeat that is 
   await world.advance(30_000);
   expect(new Set(s.take().join().match(/a\/\d/g)).size).toBe(3);
 });
+
+test("a filter of more than 4 KiB fails by itself, with the name of its group; the log says why", async () => {
+  const world = await BrokerWorld.start();
+  const c = await world.connect("c", durable);
+  const longest = "é".repeat(2048);
+  c.say(subscribing([longest, `${longest}x`, `$share/${"g".repeat(4096)}/a`, "a"], { qos: 1 }, 7));
+  await world.advance(100);
+  expect(c.take()).toEqual(["suback #7 0x01 0x97 0x97 0x01"]);
+  expect(world.events("broker.filter_too_long")).not.toEqual([]);
+});

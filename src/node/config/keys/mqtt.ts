@@ -107,6 +107,13 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     max: gib,
     zero: "no_limit",
   }),
+  filterBytesMax: size({
+    doc: "Longest filter of a SUBSCRIBE, with the name of its group. Beyond: 0x97 for that filter.",
+    reload: "restart",
+    fallback: "4KiB",
+    min: 16,
+    max: uint16Max,
+  }),
   filtersMax: count({
     doc: "Filters of one SUBSCRIBE or UNSUBSCRIBE. Beyond: 0x97 and closed.",
     reload: "restart",
