@@ -160,6 +160,7 @@ export function sessionSettings({ mqtt, sessions, cluster }: Settings): SessionS
     takeoverWaitMs: sessions.takeoverWaitMs,
     putWaitMs: publishWaitMsOf({ mqtt, cluster }),
     backlogMax: sessions.backlogMax,
+    sharedGroupsMax: sessions.sharedGroupsMax,
     sharedStrategy: sessions.sharedStrategy,
     inflightMax: mqtt.inflightMax,
     inflightBytesMax: mqtt.inflightBytesMax,

@@ -207,6 +207,10 @@ export class DurableSubscriptions {
         this.#context.counters.subscriptionsRefused++;
         return { subscription, reasonCode: quotaExceeded, isNew: false };
       }
+      // Also a filter that it has at QoS 0, which then stays as it is.
+      if (subscription.qos > 0 && !isLasting(before) && !this.#interest.admits(filter)) {
+        return { subscription, reasonCode: quotaExceeded, isNew: false };
+      }
       const isNew = before === undefined;
       const record = { subscription, start: keptStart(before) ?? tail };
       changes.push(this.#want(filter, record));

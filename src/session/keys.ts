@@ -165,6 +165,12 @@ export function groupKeys(name: string): GroupKeys {
   };
 }
 
+/** The `outPrefix` of its group, if a key under `group/` begins with that. */
+export function groupOutPrefixOf(key: string): string | undefined {
+  const end = key.indexOf("/", groupPrefix.length);
+  return key.startsWith("/out/", end) ? key.slice(0, end + "/out/".length) : undefined;
+}
+
 /** The client's level in a key under `sub/`. */
 export function clientLevelOf(key: string): string {
   return key.slice(subscriptionPrefix.length, key.indexOf("/", subscriptionPrefix.length));

@@ -25,6 +25,8 @@ export type SessionSettings = {
   readonly backlogMax: number;
   /** The broker stores QoS 0 too: what comes unstored at QoS 0 may have stored ones before it. */
   readonly storeQos0: boolean;
+  /** Shared groups kept for durable sessions; beyond: a filter that would make one is refused. */
+  readonly sharedGroupsMax: number;
   /** Which member of a shared group gets a message. */
   readonly sharedStrategy: SharedStrategy;
   /** How long after a start absent clients' wills and expiries that fell due do not count. */
@@ -77,6 +79,8 @@ export const sessionSettingsDefault: SessionSettings = {
   takeoverWaitMs: 2000,
   backlogMax: Number.POSITIVE_INFINITY,
   storeQos0: false,
+  // Each keeps 5 to 6 KB of heap with nobody connected, and is read by every start.
+  sharedGroupsMax: 50_000,
   sharedStrategy: "round_robin",
   restartGraceMs: 30_000,
   checkpointDelayMs: 50,
@@ -130,6 +134,7 @@ export function createSessionCounters() {
     bodyGone: "in-flight messages whose body had been removed when it was read again",
     missed: "messages that retention or damage removed before a session got them",
     backlogDropped: "messages dropped by backlogMax when their client came back",
+    groupsFull: "subscriptions refused because they would make a group beyond sharedGroupsMax",
     groupsClaimed: "times that this node of a cluster began to deal for a shared group",
     groupMessagesDealt: "messages of shared groups given to a member",
     groupMessagesReturned: "messages of shared groups taken back from members that left",

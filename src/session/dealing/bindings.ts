@@ -2,7 +2,7 @@
 // another shard and are written by another node. Each side reads the other behind a barrier.
 
 import type { Store } from "../../store/index.ts";
-import { boundName, boundRefs, readAssigned } from "../groups/stored-group.ts";
+import { boundName, boundRefs, readAssigned, sourceOf } from "../groups/stored-group.ts";
 import { sessionKeys } from "../keys.ts";
 
 export type OnCorrupt = (key: string, error: unknown) => void;
@@ -38,7 +38,7 @@ export async function areForgotten(
   for (const group of new Set([...bound].map((name) => name.slice(name.indexOf(" ") + 1)))) {
     const shard = store.state(group);
     await shard.barrier();
-    for (const { record } of await readAssigned(shard, group, onCorrupt)) {
+    for (const { record } of await readAssigned(sourceOf(shard), group, onCorrupt)) {
       if (bound.has(boundName({ kind: "log", ref: record.ref, group }) ?? "")) return false;
     }
   }

@@ -22,7 +22,7 @@ import {
 } from "../core/deal-words.ts";
 import type { InFlightRecord, Owner } from "../core/records.ts";
 import { sessionErrors } from "../errors.ts";
-import { type NodeGroups, pageOfGroups } from "../groups/groups.ts";
+import { GroupLimit, type NodeGroups, pageOfGroups } from "../groups/groups.ts";
 import { boundName, boundRefs } from "../groups/stored-group.ts";
 import type { SessionNodes } from "../nodes.ts";
 import { areForgotten } from "./bindings.ts";
@@ -45,6 +45,7 @@ export class ClusterGroups implements NodeGroups {
   readonly #context: SessionContext;
   readonly #nodes: SessionNodes;
   readonly #rows = new GroupRows();
+  readonly #limit: GroupLimit;
   readonly #desks = new Map<string, Desk>();
   readonly #dealers = new Map<string, Dealer>();
   readonly #changing = new Set<string>();
@@ -54,6 +55,7 @@ export class ClusterGroups implements NodeGroups {
   constructor(context: SessionContext, nodes: SessionNodes) {
     this.#context = context;
     this.#nodes = nodes;
+    this.#limit = new GroupLimit(context);
     nodes.handle(roundKind, (from, bytes) => {
       const round = decodeRound(bytes);
       return encodeReport(this.group(round.group).round(from, round));
@@ -76,6 +78,19 @@ export class ClusterGroups implements NodeGroups {
     const desk = new Desk({ context: this.#context, rows: this.#rows, name, knock });
     this.#desks.set(name, desk);
     return desk;
+  }
+
+  /** By what is applied here and on its way from here: other nodes may take the same places. */
+  admits(name: string): boolean {
+    return this.#rows.isKept(name) || this.#limit.admits(name, this.#rows.keptCount);
+  }
+
+  expectRow(name: string): void {
+    this.#rows.keep(name, 1);
+  }
+
+  rowSettled(name: string): void {
+    this.#rows.keep(name, -1);
   }
 
   loadInterest(): void {

@@ -10,7 +10,7 @@
 
 import type { MapGuard, MapShard, MapWrite, Positions, Store } from "../../store/index.ts";
 import { encodeCursor, encodeGroup } from "../core/records.ts";
-import { readStoredGroup, type StoredGroup } from "../groups/stored-group.ts";
+import { readStoredGroup, type StoredGroup, sourceOf } from "../groups/stored-group.ts";
 import { groupKeys } from "../keys.ts";
 import { deleteKey } from "../stored-session.ts";
 import { decodeStart, readRepairs } from "./start-row.ts";
@@ -58,7 +58,7 @@ export async function claimGroup(
   while (repairs.length > 0) {
     await write(shard, repairs.splice(0, removedMax), [{ key, timeUs: epoch }]);
   }
-  const stored = await readStoredGroup(shard, name, onCorrupt);
+  const stored = await readStoredGroup(sourceOf(shard), name, onCorrupt);
   if (stored === undefined || (await shard.get(key))?.timeUs !== epoch) return undefined;
   return stored;
 }

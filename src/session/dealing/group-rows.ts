@@ -12,6 +12,21 @@ export class GroupRows {
   readonly #claimed = new Set<string>();
   readonly #members = new Map<string, number>();
   readonly #starts = new Map<string, Positions>();
+  /** Reasons why a group takes a place: its claim, rows of members, such rows on their way. */
+  readonly #kept = new Map<string, number>();
+
+  get keptCount(): number {
+    return this.#kept.size;
+  }
+
+  isKept(name: string): boolean {
+    return this.#kept.has(name);
+  }
+
+  /** One reason more, or less. */
+  keep(name: string, change: 1 | -1): void {
+    addTo(this.#kept, name, change);
+  }
 
   /** Groups that are stored, or should be. */
   names(): Set<string> {
@@ -48,15 +63,24 @@ export class GroupRows {
       if (!key.endsWith(groupClaimSuffix)) return undefined;
       const name = decodeGroup(value);
       this.#claimed.add(name);
-      return () => this.#claimed.delete(name);
+      this.keep(name, 1);
+      return () => {
+        this.#claimed.delete(name);
+        this.keep(name, -1);
+      };
     });
   }
 
   #count(name: string, change: 1 | -1): void {
-    const count = this.memberCount(name) + change;
-    if (count === 0) this.#members.delete(name);
-    else this.#members.set(name, count);
+    addTo(this.#members, name, change);
+    this.keep(name, change);
   }
+}
+
+function addTo(counts: Map<string, number>, name: string, change: 1 | -1): void {
+  const count = (counts.get(name) ?? 0) + change;
+  if (count === 0) counts.delete(name);
+  else counts.set(name, count);
 }
 
 /** `note` takes a row into account, and returns what undoes that when the row changes or goes. */

@@ -5,6 +5,7 @@ import { isCodedError } from "../../base/index.ts";
 import type { MapWrite, Positions, Store } from "../../store/index.ts";
 import { decodeCursor, encodeCursor } from "../core/records.ts";
 import { isDamaged, type OnCorrupt, readProgressRepairs } from "../groups/damage.ts";
+import { sourceOf } from "../groups/stored-group.ts";
 import { groupKeys } from "../keys.ts";
 
 /** Of the row `start`. Where it is damaged the cursor counts as bringing all that is stored. */
@@ -29,5 +30,5 @@ export async function readRepairs(
   const value = encodeCursor({ positions: decodeStart(start.value), dropped: 0 });
   const writes = isDamaged(start, decodeCursor, onCorrupt) ? [{ key: start.key, value }] : [];
   const spare = { cursor: value, sentUntil: store.tail() };
-  return [...writes, ...(await readProgressRepairs(shard, name, spare, onCorrupt))];
+  return [...writes, ...(await readProgressRepairs(sourceOf(shard), name, spare, onCorrupt))];
 }

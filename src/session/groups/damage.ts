@@ -3,7 +3,7 @@
 // this build does not know is no damage: it is left to a build that reads it.
 
 import { isCodedError } from "../../base/index.ts";
-import type { MapEntry, MapShard, MapWrite, Positions, Store } from "../../store/index.ts";
+import type { MapEntry, MapWrite, Positions } from "../../store/index.ts";
 import {
   decodeAssigned,
   decodeCursor,
@@ -14,41 +14,37 @@ import {
   encodeIds,
 } from "../core/records.ts";
 import { groupKeys } from "../keys.ts";
-import { eachEntry } from "../listing.ts";
 import { deleteKey } from "../stored-session.ts";
+import type { GroupSource } from "./stored-group.ts";
 
 export type OnCorrupt = (key: string, error: unknown) => void;
 
 /** None as a rule. At a node by itself, which has no row `start`, before its logs are open. */
 export async function readRepairsAtStart(
-  store: Store,
+  source: GroupSource,
   name: string,
-  nowUs: number,
+  sentUntil: Positions,
   onCorrupt: OnCorrupt,
 ): Promise<MapWrite[]> {
-  const shard = store.state(name);
-  const claim = await shard.get(groupKeys(name).claim);
+  const claim = await source.get(groupKeys(name).claim);
   if (claim === undefined) return [];
   const value = encodeGroup(name);
   const writes = isDamaged(claim, decodeGroup, onCorrupt) ? [{ key: claim.key, value }] : [];
-  const spare = {
-    cursor: encodeCursor({ positions: new Map(), dropped: 0 }),
-    sentUntil: new Map(store.logShards.map((number) => [number, nowUs])),
-  };
-  return [...writes, ...(await readProgressRepairs(shard, name, spare, onCorrupt))];
+  const spare = { cursor: encodeCursor({ positions: new Map(), dropped: 0 }), sentUntil };
+  return [...writes, ...(await readProgressRepairs(source, name, spare, onCorrupt))];
 }
 
 export async function readProgressRepairs(
-  shard: MapShard,
+  source: GroupSource,
   name: string,
   spare: { readonly cursor: Buffer; readonly sentUntil: Positions },
   onCorrupt: OnCorrupt,
 ): Promise<MapWrite[]> {
   const keys = groupKeys(name);
   const writes: MapWrite[] = [];
-  const goesBack = isDamaged(await shard.get(keys.cursor), decodeCursor, onCorrupt);
+  const goesBack = isDamaged(await source.get(keys.cursor), decodeCursor, onCorrupt);
   if (goesBack) writes.push({ key: keys.cursor, value: spare.cursor });
-  if (isDamaged(await shard.get(keys.ids), decodeIds, onCorrupt) || goesBack) {
+  if (isDamaged(await source.get(keys.ids), decodeIds, onCorrupt) || goesBack) {
     // Everything that is stored may have been sent. A group takes no packet ids.
     const times = { sentUntil: spare.sentUntil, doubtUntil: new Map() };
     writes.push({
@@ -57,7 +53,7 @@ export async function readProgressRepairs(
     });
   }
   // One that stayed would keep every message from being dropped as consumed.
-  await eachEntry(shard, keys.outPrefix, (row) => {
+  await source.eachOut(keys.outPrefix, (row) => {
     if (isDamaged(row, decodeAssigned, onCorrupt)) writes.push(deleteKey(row.key));
   });
   return writes;

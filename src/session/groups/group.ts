@@ -49,6 +49,8 @@ const removalRetryMs = 1000;
 
 export type GroupEvents = {
   readonly emptied: (group: SharedGroup) => void;
+  /** It has become durable (1), or is so no more (-1). */
+  readonly counted: (change: 1 | -1) => void;
   /** It has to hear from the session of a client. */
   readonly doubted: (group: SharedGroup) => void;
 };
@@ -215,6 +217,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     const { clientId: name, filter } = this;
     const store = new GroupStore({ context: this.#context, name, filter, host: this }, from);
     this.#stored = store;
+    this.#events?.counted(1);
     this.#context.store.interest.add(filter, store.cursor);
     return store;
   }
@@ -507,6 +510,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
   #end(store: GroupStore): void {
     store.close();
     this.#stored = undefined;
+    this.#events?.counted(-1);
     this.#passed = new Map(store.cursor);
     for (const assignment of store.assignments.values()) {
       if (assignment.qos === 1) this.#former.add(assignment);

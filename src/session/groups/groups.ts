@@ -1,8 +1,9 @@
 // The shared groups of this node, by their whole filters. A group is here while somebody is connected
-// to it, a durable session subscribes to it, or its rows are being removed.
+// to it, a durable session subscribes to it, or its rows are being removed. Those that are durable
+// are bounded by `sharedGroupsMax` where they are made: a start loads all that are stored.
 
 import { toError } from "../../base/index.ts";
-import type { Positions } from "../../store/index.ts";
+import type { MapShard, Positions } from "../../store/index.ts";
 import type { GroupPage, GroupQuery, GroupSummary, GroupsOfNode, PageRequest } from "../api.ts";
 import type { SessionContext } from "../context.ts";
 import type { InFlightRecord } from "../core/records.ts";
@@ -13,7 +14,13 @@ import { readRepairsAtStart } from "./damage.ts";
 import { type GroupEvents, SharedGroup } from "./group.ts";
 import { type GroupHost, GroupStore } from "./group-store.ts";
 import { type Groups, sharedTopicFilter } from "./member.ts";
-import { boundName, boundRefs, listGroups, readStoredGroup } from "./stored-group.ts";
+import {
+  boundName,
+  boundRefs,
+  type GroupSource,
+  listGroups,
+  readStoredGroup,
+} from "./stored-group.ts";
 
 /** As the registry has them: of a node by itself, or of one of a cluster. */
 export interface NodeGroups extends Groups, GroupsOfNode {
@@ -23,6 +30,38 @@ export interface NodeGroups extends Groups, GroupsOfNode {
   close(): Promise<void>;
 }
 
+/** A client can be refused a thousand times with each packet. */
+const fullToldEveryMs = 60_000;
+
+/** Groups that a start works on at a time: those that it mends or removes share their syncs. */
+const loadingMax = 256;
+
+/** How many groups may be kept for durable sessions (decision 194). */
+export class GroupLimit {
+  readonly #context: SessionContext;
+  #toldMs = Number.NEGATIVE_INFINITY;
+
+  constructor(context: SessionContext) {
+    this.#context = context;
+  }
+
+  /** Whether `group` may be made beside `count` others. A refusal is counted, and told at times. */
+  admits(group: string, count: number): boolean {
+    const { settings, counters, clock, logger } = this.#context;
+    if (count < settings.sharedGroupsMax) return true;
+    counters.groupsFull++;
+    if (clock.elapsedMs() - this.#toldMs < fullToldEveryMs) return false;
+    this.#toldMs = clock.elapsedMs();
+    logger.warn("session.groups_full", {
+      group,
+      count,
+      max: settings.sharedGroupsMax,
+      help: "end sessions whose shared groups nobody needs, or raise sessions.sharedGroupsMax",
+    });
+    return false;
+  }
+}
+
 export class SharedGroups implements NodeGroups {
   readonly #context: SessionContext;
   readonly #groups = new Map<string, SharedGroup>();
@@ -30,7 +69,12 @@ export class SharedGroups implements NodeGroups {
   readonly #loading = new Map<string, Positions>();
   /** The few that a session has to answer when it is resumed or ends; some may be sure by now. */
   readonly #unsure = new Set<SharedGroup>();
+  readonly #limit: GroupLimit;
+  #durableCount = 0;
   readonly #events: GroupEvents = {
+    counted: (change) => {
+      this.#durableCount += change;
+    },
     emptied: (group) => {
       if (this.#groups.get(group.clientId) === group) this.#groups.delete(group.clientId);
       this.#unsure.delete(group);
@@ -42,6 +86,7 @@ export class SharedGroups implements NodeGroups {
 
   constructor(context: SessionContext) {
     this.#context = context;
+    this.#limit = new GroupLimit(context);
   }
 
   get count(): number {
@@ -55,6 +100,11 @@ export class SharedGroups implements NodeGroups {
     const group = new SharedGroup(this.#context, names, this.#events);
     this.#groups.set(filter, group);
     return group;
+  }
+
+  admits(filter: string): boolean {
+    if (this.#groups.get(filter)?.isDurable === true) return true;
+    return this.#limit.admits(filter, this.#durableCount);
   }
 
   addInterest(clientId: string, filter: string, start: Positions): void {
@@ -96,10 +146,11 @@ export class SharedGroups implements NodeGroups {
 
   /** Behind all subscriptions, before the store serves and anybody connects. */
   async load(): Promise<void> {
-    const { stateShards } = this.#context.store;
-    for (const name of this.#loading.keys()) await this.#repair(name);
-    for (const shard of stateShards) {
-      for (const name of await listGroups(shard, this.#onCorrupt)) await this.#loadStored(name);
+    const { store } = this.#context;
+    const subscribed = Map.groupBy(this.#loading.keys(), (name) => store.state(name).number);
+    // One after the other: the rows of only one are in memory.
+    for (const shard of store.stateShards) {
+      await this.#loadShard(shard, subscribed.get(shard.number) ?? []);
     }
     for (const [filter, start] of this.#loading) this.group(filter).load({ start });
     this.#loading.clear();
@@ -134,24 +185,34 @@ export class SharedGroups implements NodeGroups {
     );
   }
 
-  async #repair(name: string): Promise<void> {
+  /** `subscribed`: those of its groups that stored subscriptions name. */
+  async #loadShard(shard: MapShard, subscribed: readonly string[]): Promise<void> {
+    const found = await listGroups(shard);
+    const hasWritten = await inRounds(subscribed, (name) => this.#repair(found, name));
+    const listed = hasWritten.includes(true) ? await listGroups(shard) : found;
+    await inRounds(listed.names(this.#onCorrupt), (name) => this.#loadStored(listed, name));
+  }
+
+  /** True: its rows may have changed. */
+  async #repair(source: GroupSource, name: string): Promise<boolean> {
     const { store, clock, logger } = this.#context;
     try {
-      const writes = await readRepairsAtStart(store, name, clock.wallUs(), this.#onCorrupt);
-      if (writes.length === 0) return;
+      const now = new Map(store.logShards.map((number) => [number, clock.wallUs()]));
+      const writes = await readRepairsAtStart(source, name, now, this.#onCorrupt);
+      if (writes.length === 0) return false;
       const { writer } = this.#context.checkpointer(store.state(name));
       await writer.write(() => ({ writes, guards: [] }));
     } catch (error) {
       // It is loaded as far as it can be read.
       logger.warn("session.group_not_repaired", { group: name, reason: toError(error).message });
     }
+    return true;
   }
 
-  async #loadStored(name: string): Promise<void> {
-    const { store, logger } = this.#context;
-    const shard = store.state(name);
+  async #loadStored(source: GroupSource, name: string): Promise<void> {
+    const { logger } = this.#context;
     try {
-      const stored = await readStoredGroup(shard, name, this.#onCorrupt);
+      const stored = await readStoredGroup(source, name, this.#onCorrupt);
       if (stored === undefined) return;
       if (this.#loading.delete(name)) {
         this.group(name).load(stored);
@@ -204,6 +265,17 @@ export function pageOfGroups(
   const groups = rest.slice(0, countMax);
   const next = rest.length > countMax ? groups.at(-1)?.group : undefined;
   return { groups, next, total: found.length };
+}
+
+async function inRounds<T>(
+  names: readonly string[],
+  work: (name: string) => Promise<T>,
+): Promise<T[]> {
+  const results: T[] = [];
+  for (let at = 0; at < names.length; at += loadingMax) {
+    results.push(...(await Promise.all(names.slice(at, at + loadingMax).map(work))));
+  }
+  return results;
 }
 
 function isIn(bound: ReadonlySet<string | undefined>, { clientId }: SharedGroup) {

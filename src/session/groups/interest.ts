@@ -6,7 +6,9 @@ import type { InterestFace, Positions } from "../../store/index.ts";
 import { type Groups, sharedTopicFilter } from "./member.ts";
 
 export interface Interest {
-  /** A plain filter is to be written: it counts from now on, until `release`. */
+  /** False: above QoS 0 it would make one shared group too many. */
+  admits(filter: string): boolean;
+  /** A filter is to be written: it counts from now on, until `release`. */
   hold(filter: string, start: Positions): void;
   /** Its row says whether it counts. */
   release(filter: string): void;
@@ -36,12 +38,18 @@ class ClientInterest implements Interest {
     this.#clientId = clientId;
   }
 
+  admits(filter: string): boolean {
+    return !isShared(filter) || this.#parts.groups.admits(filter);
+  }
+
   hold(filter: string, start: Positions): void {
-    if (!isShared(filter)) this.#parts.store.interest.add(filter, start);
+    if (isShared(filter)) this.#parts.groups.expectRow?.(filter);
+    else this.#parts.store.interest.add(filter, start);
   }
 
   release(filter: string): void {
-    if (!isShared(filter)) this.#parts.store.interest.remove(filter);
+    if (isShared(filter)) this.#parts.groups.rowSettled?.(filter);
+    else this.#parts.store.interest.remove(filter);
   }
 
   join(filter: string, start: Positions): void {

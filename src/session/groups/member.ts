@@ -44,6 +44,12 @@ export interface MemberGroup {
 export interface Groups {
   /** The group of a shared filter; made if need be. */
   group(filter: string): MemberGroup;
+  /** Whether a durable session may join above QoS 0, by `sharedGroupsMax`. A refusal is counted. */
+  admits(filter: string): boolean;
+  /** On a cluster: the row of such a member is on its way, and its group takes a place already. */
+  expectRow?(filter: string): void;
+  /** That write has ended, in whatever way. */
+  rowSettled?(filter: string): void;
   /** A durable subscription above QoS 0 counts from now on; a group that it makes begins at `start`. */
   addInterest(clientId: string, filter: string, start: Positions): void;
   /** It counts no more. */

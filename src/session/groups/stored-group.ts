@@ -11,7 +11,14 @@ import {
   type IdsRecord,
   type InFlightSource,
 } from "../core/records.ts";
-import { groupKeys, groupPrefix, sendNumberOfKey, sessionKeys } from "../keys.ts";
+import {
+  groupClaimSuffix,
+  groupKeys,
+  groupOutPrefixOf,
+  groupPrefix,
+  sendNumberOfKey,
+  sessionKeys,
+} from "../keys.ts";
 import { eachEntry } from "../listing.ts";
 import { inFlightOf } from "../stored-session.ts";
 
@@ -26,36 +33,76 @@ export type StoredGroup = {
   readonly assigned: ReadonlyArray<{ readonly number: number; readonly record: AssignedRecord }>;
 };
 
-/** Names of the groups of a state shard. Damaged ones are told to `onCorrupt` and left out. */
-export async function listGroups(
-  shard: MapShard,
-  onCorrupt: (key: string, error: unknown) => void,
-): Promise<string[]> {
-  const names = new Set<string>();
-  await shard.scan(groupPrefix, (key, value) => {
-    if (!key.endsWith("/claim")) return;
-    try {
-      names.add(decodeGroup(value));
-    } catch (error) {
-      onCorrupt(key, error);
-    }
+/** Where the rows of groups are read from. */
+export interface GroupSource {
+  get(key: string): Promise<MapEntry | undefined>;
+  /** The records under the `outPrefix` of a group, in key order. */
+  eachOut(outPrefix: string, visit: (row: MapEntry) => void): Promise<void>;
+}
+
+/** Each read asks the shard. */
+export function sourceOf(shard: MapShard): GroupSource {
+  return {
+    get: (key) => shard.get(key),
+    eachOut: (outPrefix, visit) => eachEntry(shard, outPrefix, visit),
+  };
+}
+
+export interface ListedGroups extends GroupSource {
+  /** Damaged claims are told to `onCorrupt` and left out. */
+  names(onCorrupt: (key: string, error: unknown) => void): string[];
+}
+
+/**
+ * All groups of a state shard by one listing, for a start: by itself each takes eight trips to the
+ * disk. REQUIRES: nobody else writes them meanwhile.
+ */
+export async function listGroups(shard: MapShard): Promise<ListedGroups> {
+  const rows = new Map<string, MapEntry>();
+  const outs = new Map<string, MapEntry[]>();
+  const note = (row: MapEntry): void => {
+    const outPrefix = groupOutPrefixOf(row.key);
+    if (outPrefix === undefined) rows.set(row.key, row);
+    else outs.getOrInsertComputed(outPrefix, () => []).push(row);
+  };
+  // Only a listing has the times of claims, but one that finds nothing is dear (decision 134).
+  let hasRows = false;
+  await shard.scan(groupPrefix, () => {
+    hasRows = true;
   });
-  return [...names];
+  if (hasRows) await eachEntry(shard, groupPrefix, note);
+  return {
+    get: async (key) => rows.get(key),
+    eachOut: async (outPrefix, visit) => {
+      for (const row of outs.get(outPrefix) ?? []) visit(row);
+    },
+    names: (onCorrupt) => {
+      const names = new Set<string>();
+      for (const { key, value } of rows.values()) {
+        try {
+          if (key.endsWith(groupClaimSuffix)) names.add(decodeGroup(value));
+        } catch (error) {
+          onCorrupt(key, error);
+        }
+      }
+      return [...names];
+    },
+  };
 }
 
 /** Undefined when the group is not stored. A damaged record of a message is passed over. */
 export async function readStoredGroup(
-  shard: MapShard,
+  source: GroupSource,
   name: string,
   onCorrupt: (key: string, error: unknown) => void,
 ): Promise<StoredGroup | undefined> {
   const keys = groupKeys(name);
-  const claim = await shard.get(keys.claim);
+  const claim = await source.get(keys.claim);
   if (claim === undefined) return undefined;
-  const cursorEntry = await shard.get(keys.cursor);
-  const idsEntry = await shard.get(keys.ids);
+  const cursorEntry = await source.get(keys.cursor);
+  const idsEntry = await source.get(keys.ids);
   const cursor = cursorEntry === undefined ? undefined : decodeCursor(cursorEntry.value);
-  const assigned = await readAssigned(shard, name, onCorrupt);
+  const assigned = await readAssigned(source, name, onCorrupt);
   // A write that was cut in parts has its records in the order of dealing, and the cursor behind them.
   const positions = new Map(cursor?.positions);
   for (const { record } of assigned) {
@@ -74,12 +121,12 @@ export async function readStoredGroup(
 
 /** The records of messages that were dealt and are not done. A damaged one is passed over. */
 export async function readAssigned(
-  shard: MapShard,
+  source: GroupSource,
   name: string,
   onCorrupt: (key: string, error: unknown) => void,
 ): Promise<StoredGroup["assigned"]> {
   const assigned: Array<{ number: number; record: AssignedRecord }> = [];
-  await eachEntry(shard, groupKeys(name).outPrefix, ({ key, value }) => {
+  await source.eachOut(groupKeys(name).outPrefix, ({ key, value }) => {
     const record = readable(() => decodeAssigned(value), key, onCorrupt);
     if (record !== undefined) assigned.push({ number: sendNumberOfKey(key), record });
   });

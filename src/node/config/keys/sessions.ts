@@ -27,6 +27,14 @@ export const sessions = group("Durable sessions and shared subscriptions.", {
     max: 100_000_000,
     zero: "no_limit",
   }),
+  sharedGroupsMax: count({
+    doc: "Shared groups kept for durable sessions; approximate on a cluster. Beyond: 0x97.",
+    reload: "restart",
+    fallback: "50000",
+    min: 1,
+    max: 100_000_000,
+    zero: "no_limit",
+  }),
   sharedStrategy: choice(["round_robin", "least_inflight", "sticky", "hash_client", "hash_topic"], {
     doc: "Which member of a shared subscription gets a message.",
     reload: "restart",
