@@ -16,7 +16,8 @@ const leaving: Packet = { type: "unsubscribe", packetId: 1, filters, properties:
 const message = publishing("t", "", { qos: 0 });
 
 async function start(count: number) {
-  const world = await BrokerWorld.start({ isWhole: true, sessions: { memoryQueueMax: 160 } });
+  const [settings, sessions] = [{ filterBytesMax: 65_535 }, { memoryQueueMax: 160 }];
+  const world = await BrokerWorld.start({ isWhole: true, settings, sessions });
   const clients = texts(count).map((id) => attach(world, id));
   await world.advance();
   vi.spyOn(SimProcessClock.prototype, "soon").mockImplementation(
