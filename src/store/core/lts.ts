@@ -10,6 +10,7 @@
 
 import { assert, assertPresent } from "../../base/index.ts";
 import {
+  HitRate,
   isDollarTopic,
   ownWord,
   rememberedTopicMax,
@@ -74,6 +75,7 @@ export class Lts {
   readonly #settings: LtsSettings;
   readonly #trie = new LtsTrie();
   readonly #cache: PlaceCache<Place>;
+  readonly #hits = new HitRate();
   readonly #words: WordTable;
   readonly #structures = new Map<number, Structure>();
   /** Learned here and not yet applied by a committed entry, oldest first. */
@@ -134,23 +136,34 @@ export class Lts {
     if (known !== undefined) return known;
     const words = splitTopic(topic);
     const node = this.#learn(words, isDollarTopic(topic), learned);
-    return this.#placeAt(node, topic, words);
+    return this.#placeAt(node, words, topic);
   }
 
-  /** The place of a topic that was placed before, or would be without learning. */
+  /**
+   * The place of a topic that was placed before, or would be without learning. Where few topics come
+   * again, most get a new one each time, of which nothing is kept.
+   */
   lookup(topic: string): Place | undefined {
-    const cached = this.#cache.get(topic);
-    if (cached !== undefined) return cached;
+    const asks = this.#hits.asks();
+    const cached = asks ? this.#cache.get(topic) : undefined;
+    if (cached !== undefined) {
+      this.#hits.hit();
+      return cached;
+    }
+    if (asks) this.#hits.missed();
     const words = splitTopic(topic);
     const dollar = isDollarTopic(topic);
     const node = this.#find(words, dollar) ?? this.#catchAll(dollar);
     if (node.stream === 0) return undefined;
-    return this.#placeAt(node, topic, words);
+    return this.#placeAt(node, words, asks ? topic : undefined);
   }
 
   /** Whether a place that somebody has kept is of this trie, and still what `lookup` would say. */
   isCurrent(place: Place): boolean {
-    return this.#words.hasMade(place);
+    if (!this.#words.hasMade(place)) return false;
+    // The cache never sees the topics that come most often.
+    this.#hits.hit();
+    return true;
   }
 
   /** Records of a committed entry: adds them, or confirms them where they were learned. */
@@ -302,11 +315,12 @@ export class Lts {
     return node.stream === 0 ? undefined : node;
   }
 
-  #placeAt({ stream }: LtsNode, topic: string, words: readonly string[]): Place {
+  /** `topic`: under which it may be remembered. */
+  #placeAt({ stream }: LtsNode, words: readonly string[], topic: string | undefined): Place {
     const structure = this.structureOf(stream);
     const all = structure[0] === "#";
     const varying = all ? words : words.filter((_, level) => structure[level] === "+");
-    const isKept = topic.length <= rememberedTopicMax;
+    const isKept = topic !== undefined && topic.length <= rememberedTopicMax;
     const place = this.#words.place(stream, varying, isKept);
     if (isKept) this.#cache.set(topic, place);
     return place;

@@ -6,6 +6,7 @@
 // until its bytes are on disk and after. One that no reader was given then leaves its memory.
 
 import { assert, SlimMap, viewOf } from "../../base/index.ts";
+import { rememberedTopicMax } from "../../topic/index.ts";
 import { nextNumber, type Place } from "../core/place.ts";
 import { type ResidualPattern, residualMatches } from "../core/structure.ts";
 import { sourceOf, type Ttv, type TtvRunSource, type TtvSource } from "../types.ts";
@@ -279,12 +280,10 @@ export class OpenBlock implements TtvBatch {
     return place.block === this.#number ? place.topicId : this.#listPlace(topic, place);
   }
 
-  /** A topic that was forgotten and placed again meanwhile is listed twice. */
+  /** A topic that has got another place meanwhile is listed twice, unless it is a long one. */
   #listPlace(topic: string, place: Place): number {
-    if (place.words === undefined) {
-      this.#places = undefined;
-      return this.#topicIdFor(topic, place.varying);
-    }
+    if (place.words === undefined) this.#places = undefined;
+    if (topic.length > rememberedTopicMax) return this.#topicIdFor(topic, place.varying);
     const id = this.#addTopic(topic, place.varying);
     place.block = this.#number;
     place.topicId = id;

@@ -194,6 +194,27 @@ describe("limits", () => {
     expect(trie.cachedCount).toBeLessThan(35);
   });
 
+  test("where topics do not come again few are remembered, and all once they do", () => {
+    const trie = lts();
+    for (let n = 0; n < 40_000; n++) trie.place(`s/${n}`, []);
+    expect(trie.cachedCount).toBeLessThan(11_000);
+    const [first, second] = [trie.lookup("s/often"), trie.lookup("s/often")];
+    expect(second).not.toBe(first);
+    expect([second?.stream, second?.varying]).toEqual([first?.stream, ["often"]]);
+    for (let n = 0; n < 2000; n++) trie.lookup("s/often");
+    expect(trie.lookup("s/new")).toBe(trie.lookup("s/new"));
+  });
+
+  test("places that callers have kept count as found, so new topics among them are remembered", () => {
+    const trie = lts();
+    const kept = trie.place("s/often", []);
+    for (let n = 0; n < 20_000; n++) {
+      for (let use = 0; use < 4; use++) trie.isCurrent(kept);
+      trie.place(`s/${n}`, []);
+    }
+    expect(trie.cachedCount).toBe(20_001);
+  });
+
   test("of a topic of more than a kilobyte the place stays the same and is not remembered", () => {
     const trie = lts();
     const long = `a/${"x".repeat(1023)}`;

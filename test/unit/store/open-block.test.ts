@@ -230,6 +230,16 @@ describe("topics whose place is known", () => {
     }
   });
 
+  test("are listed for each of their places, unless they are long, and found each time", () => {
+    const [table, block] = [new WordTable(1_000), new OpenBlock()];
+    const long = "x".repeat(1025);
+    for (const [n, topic] of ["a", long, "a", long].entries()) {
+      block.appendAt(sourceOf(makeTtv({ timeUs: 100 + n, topic })), table.place(1, [topic], false));
+    }
+    const view = decodeBlock(encodeBlock(block));
+    expect([matchTopics(view, ["a"]), matchTopics(view, [long])]).toEqual([[0, 2], [1]]);
+  });
+
   test("a table that is full begins again with a number of its own", () => {
     const table = new WordTable(4);
     const before = table.place(1, ["a", "b"], true);

@@ -62,6 +62,20 @@ describe("a run", () => {
     expect(seen(await readAll(m, await boot(m)))).toEqual(wanted);
   });
 
+  test("of ever new topics gives a reader all of one that recurs, also after kill -9", async () => {
+    const m = new StoreMachine({ seed: 3, ...oneShard });
+    const store = await boot(m);
+    const all = Array.from({ length: 16_000 }, (_, n) => (n % 10 === 0 ? "s/often" : `s/${n}`));
+    const numbers = all.map((_, n) => String(n));
+    const wanted = numbers.filter((_, n) => all[n] === "s/often");
+    const valuesIn = async (from: LocalStore) =>
+      (await readAll(m, from, "s/often")).received.map(({ value }) => value);
+    await m.clock.complete(appendRun(store, runOf(all, numbers)));
+    expect(await valuesIn(store)).toEqual(wanted);
+    m.kill();
+    expect(await valuesIn(await boot(m))).toEqual(wanted);
+  });
+
   test("of one stream is replayed with each of its topics, however long", async () => {
     const m = new StoreMachine({ seed: 8, ...oneShard });
     const store = await boot(m);
