@@ -15,6 +15,7 @@ import type {
   MapTransaction,
   MapWatcher,
   MapWrite,
+  MatchPage,
   ShardRequest,
 } from "../store/index.ts";
 import { errorOf, TransactionRunner, withOwnValues } from "../store/index.ts";
@@ -69,7 +70,7 @@ export class MapFront implements MapShard {
     return this.#replica.scan(prefix, visit);
   }
 
-  match(prefix: string, filter: string, options: MapPage): ReturnType<MapShard["match"]> {
+  match(prefix: string, filter: string, options: MatchPage): ReturnType<MapShard["match"]> {
     return this.#replica.match(prefix, filter, options);
   }
 

@@ -1,4 +1,4 @@
-// The LevelDB driver: with `classic-batch.ts` the only home of classic-level.
+// The LevelDB driver: with the other `classic-*.ts` the only home of classic-level.
 //
 // What it keeps to, each measured or read in LevelDB's source: chained batches (the array form
 // costs ten times as much); Buffers for keys and values; `sync: true` never taken for more than
@@ -22,6 +22,7 @@ import {
   toError,
 } from "../base/index.ts";
 import type { ClassicBatches } from "./classic-batch.ts";
+import { closeIterator, keptBytesOf } from "./classic-iterators.ts";
 import { createGate, type Gate } from "./gate.ts";
 import { GatheredGets } from "./gathered-gets.ts";
 import {
@@ -478,6 +479,7 @@ class ClassicCursor implements KvCursor<KvTextKey> {
   #iterator: LevelIterator<Level, KvTextKey, Buffer>;
   /** What is left of the range behind a seek, until the next read. */
   #sought: KvBounds | undefined;
+  #keptBytes = 0;
   #isClosed = false;
 
   constructor(level: Level, store: WriteQueue, range: KvRange) {
@@ -490,13 +492,14 @@ class ClassicCursor implements KvCursor<KvTextKey> {
 
   async next(countMax: number): Promise<KvEntry<KvTextKey>[]> {
     this.#refuseClosed();
-    const { path } = this.#store;
-    if (this.#sought === undefined) return guarded(path, this.#iterator.nextv(countMax));
     const left = this.#iterator;
-    this.#iterator = this.#open(this.#sought);
+    if (this.#sought !== undefined) this.#iterator = this.#open(this.#sought);
     this.#sought = undefined;
-    const both = Promise.all([this.#iterator.nextv(countMax), left.close()]);
-    return (await guarded(path, both))[0];
+    const closed = left === this.#iterator ? undefined : closeIterator(left, this.#keptBytes);
+    const both = Promise.all([this.#iterator.nextv(countMax), closed]);
+    const [page] = await guarded(this.#store.path, both);
+    this.#keptBytes = keptBytesOf(page);
+    return page;
   }
 
   seek(key: Uint8Array): void {
@@ -514,8 +517,11 @@ class ClassicCursor implements KvCursor<KvTextKey> {
   async close(): Promise<void> {
     if (this.#isClosed) return;
     this.#isClosed = true;
-    const closed = this.#iterator.close().finally(() => this.#snapshot.close());
-    await guarded(this.#store.path, closed);
+    const closed = closeIterator(this.#iterator, this.#keptBytes);
+    await guarded(
+      this.#store.path,
+      closed.finally(() => this.#snapshot.close()),
+    );
   }
 
   #open(bounds: KvBounds): LevelIterator<Level, KvTextKey, Buffer> {

@@ -15,8 +15,9 @@ import { pagesOf } from "./listing.ts";
 
 /** 256 KiB, from the first row on. With 100,000 branches and words one "no" of 120 is missed. */
 const bitCount = 2 ** 21;
-/** Deeper levels count as the branch above them. */
+/** Deeper levels count as the branch above them; one bit says that there are any. */
 const levelsMax = 8;
+const deeperBit = 0;
 /** A listing gives up behind so much: the filter would be too full, or the reading too long. */
 const listedRowsMax = 250_000;
 const listedBytesMax = 128 * 1024 * 1024;
@@ -119,8 +120,8 @@ function everyBit(
   from: number,
   holds: (bits: Uint8Array, bit: number) => boolean,
 ): boolean {
-  let [branch, isBranch] = [0, true];
-  for (let level = 0, at = from; level < levelsMax && at <= text.length; level++) {
+  let [branch, isBranch, at] = [0, true, from];
+  for (let level = 0; level < levelsMax && at <= text.length; level++) {
     const slash = text.indexOf("/", at);
     const end = slash < 0 ? text.length : slash;
     if (end === at + 1 && (text[at] === "+" || text[at] === "#")) isBranch = false;
@@ -133,7 +134,7 @@ function everyBit(
     }
     at = end + 1;
   }
-  return true;
+  return at > text.length || text[at] === "#" || holds(bits, deeperBit);
 }
 
 const firstBit = (hash: number): number => hash & (bitCount - 1);

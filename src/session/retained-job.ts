@@ -49,6 +49,8 @@ export type Job = {
   next: string | undefined;
   /** Entries to read at a time, by the size of those read before. */
   pageCount: number;
+  /** Its last page was cut. */
+  isSearching: boolean;
   /** Damage lies ahead: entries are read one at a time up to it. */
   isCareful: boolean;
   /** Where the shards of messages stood at the SUBSCRIBE, or when the session was resumed. */
@@ -141,6 +143,7 @@ export function newJob(filter: string, start: Positions): Job {
     isBoundAhead: false,
     next: undefined,
     pageCount: firstPageCount,
+    isSearching: false,
     isCareful: false,
     tail: noPositions,
     sentLive: new Map(),

@@ -432,6 +432,7 @@ export class RetainedJobs {
     job.page = [...page.entries];
     job.read = page;
     job.next = page.next;
+    job.isSearching = page.isCut === true;
     job.pageCount = pageCountAfter(job);
     if (job.page.length === 0) {
       this.#pageDone(job);

@@ -5,10 +5,14 @@
 // more is forgotten at once, unless it has begun.
 
 /** Sixteen full trips to the store: more than its threads make at a time. */
-const lineBytesMax = 16 * 1024 * 1024;
+export const lineBytesMax = 16 * 1024 * 1024;
 
-/** Is given what ends its wait. Its promise then never settles. */
-export type Asker = { release: (() => void) | undefined };
+export type Asker = {
+  /** Is given what ends its wait. Its promise then never settles. */
+  release: (() => void) | undefined;
+  /** Its last page was cut. */
+  readonly isSearching?: boolean;
+};
 
 type Waiter<T> = { resolve(result: T): void; reject(error: unknown): void };
 

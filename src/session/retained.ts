@@ -10,8 +10,9 @@
 // A page is read and decoded once for all who ask for it at about the same time, as when everybody
 // comes back at once: pages are kept under a byte budget until something that their filter matches
 // is put or cleared in their shard, by whichever node (retained-revisions.ts). A shard that has
-// nothing in the branch of a filter is not read (retained-branches.ts). Reads wait in two lines a
-// shard, for small rows and for large ones (retained-reads.ts).
+// nothing in the branch of a filter is not read (retained-branches.ts). Reads wait in three lines a
+// shard: for small rows, for large ones, and for searches that have passed much and found little
+// (retained-reads.ts, docs/decisions/198-searches.md).
 
 import {
   assertPresent,
@@ -22,6 +23,7 @@ import {
   toError,
 } from "../base/index.ts";
 import {
+  isFullPage,
   type MapEntry,
   type MapShard,
   type MapWrite,
@@ -39,7 +41,7 @@ import { retainedPrefix, retainedTopicBytesMax } from "./keys.ts";
 import { OwnedPuts, type PutOwners } from "./owned-puts.ts";
 import { PutsAhead, type PutsAheadParts } from "./puts-ahead.ts";
 import { RetainedBranches, smallRowBytesMax } from "./retained-branches.ts";
-import { type Asker, type Read, ReadLine } from "./retained-reads.ts";
+import { type Asker, lineBytesMax, type Read, ReadLine } from "./retained-reads.ts";
 import { RetainedRevisions, type RevisionCounters } from "./retained-revisions.ts";
 import type { SessionSettings } from "./settings.ts";
 
@@ -55,6 +57,8 @@ export type RetainedPage = {
   readonly entries: readonly RetainedEntry[];
   /** Undefined at the end. A page may be empty before the end. */
   readonly next: string | undefined;
+  /** It has ended because much was read in vain. */
+  readonly isCut?: boolean;
 };
 
 export type RetainedOptions = PutOwners & {
@@ -81,6 +85,7 @@ type Asked = {
   readonly filter: string;
   readonly after: string | undefined;
   readonly countMax: number;
+  readonly isSearch: boolean;
 };
 
 type Put = MapWrite & { sharesEntry: boolean };
@@ -91,6 +96,11 @@ type Done = (error: CodedError | undefined) => void;
 const entryOverheadBytes = 250;
 /** What a page takes beside its entries and its name, as measured. */
 const pageOverheadBytes = 350;
+
+/** What a read may pass in vain: about what a full page costs, and in the line of searches. */
+const vainRowsMax = { usual: 256, search: 8192 };
+/** Under way in a shard. With more, acks would wait for the event loop and its threads. */
+const searchesMax = 2;
 
 /** Names some 3,000 large messages. Of one that it has forgotten a second copy is made. */
 const largeNamesBytesMax = 1024 * 1024;
@@ -140,7 +150,7 @@ export class RetainedStore implements Retained {
   readonly #pages: Lru<KeptPage>;
   /** Pages that are being read. */
   readonly #reading = new Map<string, Reading>();
-  readonly #lines = new Map<number, { readonly small: Line; readonly large: Line }>();
+  readonly #lines = new Map<number, Readonly<Record<"small" | "large" | "search", Line>>>();
   /** By key: all pages and windows have the same copy, for as long as any has it. */
   readonly #large = createLru<WeakRef<Ttv>>(
     largeNamesBytesMax,
@@ -165,6 +175,7 @@ export class RetainedStore implements Retained {
       this.#lines.set(shard.number, {
         small: new ReadLine(options.counters),
         large: new ReadLine(options.counters),
+        search: new ReadLine(options.counters),
       });
       this.#revisions.set(shard.number, new RetainedRevisions(shard, options.counters));
       this.#branches.set(
@@ -282,7 +293,8 @@ export class RetainedStore implements Retained {
     if (shard === undefined) return Promise.resolve({ entries: [], next: undefined });
     // A page is of the shard that its position names: who fails to read it passes that one.
     if (first > index) return Promise.resolve({ entries: [], next: `${first}` });
-    return this.#readShared(shard, { filter, after, countMax }, asker);
+    const isSearch = asker?.isSearching === true;
+    return this.#readShared(shard, { filter, after, countMax, isSearch }, asker);
   }
 
   /** False only where nothing that matches is retained, or on its way there from any node. */
@@ -297,13 +309,17 @@ export class RetainedStore implements Retained {
   }
 
   /** Where a read waits, and what it may bring. */
-  #placeOf(shard: MapShard, { filter, countMax }: Asked) {
+  #placeOf(shard: MapShard, { filter, countMax, isSearch }: Asked) {
     const lines = assertPresent(this.#lines.get(shard.number), "a state shard has lines");
     const branches = assertPresent(this.#branches.get(shard.number), "a state shard is watched");
     const rowBytes = branches.rowBytesMax(filter);
     const knownBytes = Math.min(countMax * rowBytes, mapPageBytesMax + rowBytes);
     const sizeBytes = branches.isListed ? knownBytes : Math.max(knownBytes, mapPageBytesMax);
     const isLarge = rowBytes > smallRowBytesMax;
+    if (isSearch) {
+      const shareBytes = Math.max(sizeBytes, lineBytesMax / searchesMax);
+      return { line: lines.search, sizeBytes: shareBytes, isLarge };
+    }
     return { line: isLarge ? lines.large : lines.small, sizeBytes, isLarge };
   }
 
@@ -333,16 +349,19 @@ export class RetainedStore implements Retained {
     return line.add(reading, asker);
   }
 
-  async #readShard(shard: MapShard, { filter, after, countMax }: Asked): Promise<RetainedPage> {
+  async #readShard(shard: MapShard, asked: Asked): Promise<RetainedPage> {
+    const { filter, after, countMax, isSearch } = asked;
     const shards = this.#store.stateShards;
     const { index, topic } = parsePosition(after);
     const afterKey = topic === undefined ? {} : { afterKey: retainedPrefix + topic };
-    const page = { countMax, bytesMax: mapPageBytesMax, ...afterKey };
+    const vain = isSearch ? vainRowsMax.search : vainRowsMax.usual;
+    const page = { countMax, bytesMax: mapPageBytesMax, vainRowsMax: vain, ...afterKey };
     const found = await shard.match(retainedPrefix, filter, page);
     const entries = this.#live(shard, found.entries, index);
     if (found.nextAfterKey !== undefined) {
       const nextTopic = found.nextAfterKey.slice(retainedPrefix.length);
-      return { entries, next: formatPosition(index, nextTopic) };
+      const isCut = !isFullPage(found.entries, page);
+      return { entries, next: formatPosition(index, nextTopic), isCut };
     }
     const isLast = index + 1 >= shards.length;
     return { entries, next: isLast ? undefined : `${index + 1}` };
@@ -359,7 +378,7 @@ export class RetainedStore implements Retained {
     const shard = this.#store.state(topic);
     if (after !== undefined || !this.#mayHave(shard, topic))
       return Promise.resolve({ entries: [], next: undefined });
-    const asked = { filter: topic, after, countMax: 1 };
+    const asked = { filter: topic, after, countMax: 1, isSearch: false };
     const { line, sizeBytes, isLarge } = this.#placeOf(shard, asked);
     if (isLarge) return this.#readShared(shard, asked, asker);
     // Not kept: a fleet with a topic each would push out all other pages.

@@ -257,6 +257,14 @@ export type MapPage = {
   readonly bytesMax?: number;
 };
 
+export type MatchPage = MapPage & {
+  /**
+   * The page ends early, perhaps empty, once passing what does not match has cost about as much as
+   * reading so many small rows. `nextAfterKey` need not match then. Default: no bound.
+   */
+  readonly vainRowsMax?: number;
+};
+
 /**
  * One shard of a map database. Keys are strings of levels joined by "/" (at most 64 KiB as UTF-8,
  * no U+0000); they sort level by level. Escape foreign text with `escapeLevel`.
@@ -283,7 +291,7 @@ export interface MapShard {
   match(
     prefix: string,
     filter: string,
-    options: MapPage,
+    options: MatchPage,
   ): Promise<{ entries: MapEntry[]; nextAfterKey: string | undefined; keysRead: number }>;
   /**
    * Blind writes with guards, decided in call order and applied as one item. `done` gets the

@@ -108,3 +108,13 @@ test("a word that no topic has at its level turns a filter away, behind wildcard
   const filters = ["site/+/reply/7", "+/d2/#", "+/+/d1", "site/+/cfg", "+/reply/#"];
   expect(filters.filter((filter) => branches.mayHave(filter))).toEqual(filters.slice(3));
 });
+
+test("a filter of more than eight levels is turned away until a topic has as many", async () => {
+  const shard = new PagedRows();
+  shard.rows = rowsOf(["a/b/c/d/e/f/g/h"]);
+  const branches = await listed(shard);
+  const asked = () => ["x", "+", "#"].map((last) => branches.mayHave("+/".repeat(8) + last));
+  expect(asked()).toEqual([false, false, true]);
+  shard.write("retained/a/b/c/d/e/f/g/h/", "m");
+  expect(asked()).toEqual([true, true, true]);
+});

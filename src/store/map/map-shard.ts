@@ -26,6 +26,7 @@ import type {
   MapTransaction,
   MapWatcher,
   MapWrite,
+  MatchPage,
   WriterStamp,
 } from "../api.ts";
 import type { CopySource } from "../copies/copy-source.ts";
@@ -203,7 +204,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     return this.#read((slab) => slab.scan(prefix, visit));
   }
 
-  match(prefix: string, filter: string, options: MapPage): Promise<MapMatch> {
+  match(prefix: string, filter: string, options: MatchPage): Promise<MapMatch> {
     return this.#read((slab) => slab.match(prefix, filter, options));
   }
 

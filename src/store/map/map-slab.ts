@@ -16,7 +16,7 @@ import {
   toError,
 } from "../../base/index.ts";
 import type { KvBatch } from "../../kv/index.ts";
-import type { MapEntry, MapPage } from "../api.ts";
+import type { MapEntry, MapPage, MatchPage } from "../api.ts";
 import { invalid } from "../arguments.ts";
 import type { BlockRoom } from "../block-room.ts";
 import { type CopyPage, readPage } from "../copies/copy-source.ts";
@@ -183,7 +183,7 @@ export class MapSlab {
     );
   }
 
-  async match(prefix: string, filter: string, options: MapPage): Promise<MapMatch> {
+  async match(prefix: string, filter: string, options: MatchPage): Promise<MapMatch> {
     if (countOf(options) === 0 || !isKeyText(prefix) || !isKeyText(filter)) {
       return { entries: [], nextAfterKey: undefined, keysRead: 0 };
     }
@@ -191,7 +191,7 @@ export class MapSlab {
     return this.#kv.steady(() => this.#match(prefix, filter, options));
   }
 
-  async #match(prefix: string, filter: string, options: MapPage): Promise<MapMatch> {
+  async #match(prefix: string, filter: string, options: MatchPage): Promise<MapMatch> {
     // "retained/" and "retained" name the same level: `list` takes the former.
     const level = prefix.endsWith("/") ? prefix.slice(0, -1) : prefix;
     const words = filter.split("/");
@@ -200,8 +200,10 @@ export class MapSlab {
     const entries: MapEntry[] = [];
     const add = fillerOf(entries, options);
     try {
-      const keysRead = await scanMatching(cursor, level, words, add);
-      const last = isFullPage(entries, options) ? entries.at(-1)?.key : undefined;
+      const { vainRowsMax = Number.POSITIVE_INFINITY } = options;
+      const scan = { prefix: level, filterWords: words, visit: add, vainRowsMax };
+      const { keysRead, cutAfterKey } = await scanMatching(cursor, scan);
+      const last = isFullPage(entries, options) ? entries.at(-1)?.key : cutAfterKey;
       return { entries, nextAfterKey: last, keysRead };
     } finally {
       await cursor.close();

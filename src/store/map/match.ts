@@ -9,7 +9,11 @@ import { afterSubtree, childrenOf, decodeMapKey, encodeMapKey } from "./keys.ts"
 type Verdict = { readonly matched: boolean; readonly seek: Buffer | undefined };
 
 /** `judged`: keys that no jump would have passed. `seek`: a jump that ends behind the page. */
-type Scanned = { readonly judged: number; readonly seek: Buffer | undefined };
+type Scanned = {
+  readonly judged: number;
+  readonly matched: number;
+  readonly seek: Buffer | undefined;
+};
 
 /** Keys asked for at once: one after a jump and one more, then twice as many each time. */
 const pageCountMax = 256;
@@ -19,11 +23,21 @@ const trialFactor = 4;
 /** A trip to the store costs as much as so many small rows, or so many bytes. */
 const tripRows = 8;
 const tripBytes = 32 * 1024;
+/** What a match may cost without counting as vain: the trips into its branch, to it and out again. */
+const matchRows = 4 * tripRows;
 
 /** Where a dollar topic's branch ends: "$" is followed by "%". */
 const afterDollar = "%";
 
 export type MatchVisit = (key: string, value: Buffer) => boolean;
+
+export type MatchScan = {
+  readonly prefix: string;
+  readonly filterWords: readonly string[];
+  readonly visit: MatchVisit;
+  /** As in `MatchPage`. */
+  readonly vainRowsMax: number;
+};
 
 /** Keys outside of it do not match: each that is met would cost a trip to the store. */
 export function branchOf(
@@ -37,24 +51,28 @@ export function branchOf(
 
 /**
  * Visits the entries below `prefix` whose remaining levels match `filterWords`, in key order, until
- * `visit` returns false. Returns the number of keys read.
+ * `visit` returns false, or it has read too much in vain: `cutAfterKey` is the last key it saw then.
  * REQUIRES: `cursor` covers the `branchOf` the filter, and only children of `prefix`.
  */
 export async function scanMatching(
   cursor: KvCursor,
-  prefix: string,
-  filterWords: readonly string[],
-  visit: MatchVisit,
-): Promise<number> {
-  let [keysRead, jumps, trialJump] = [0, 0, trialFactor];
+  scan: MatchScan,
+): Promise<{ keysRead: number; cutAfterKey?: string }> {
+  let [keysRead, vainRows, jumps, trialJump] = [0, 0, 0, trialFactor];
   for (let count = 1, hasJumped = true; ;) {
     const page = await cursor.next(count);
-    if (page.length === 0) return keysRead;
+    const last = page.at(-1);
+    if (last === undefined) return { keysRead };
     keysRead += page.length;
-    const scanned = scanPage(page, prefix, filterWords, visit);
-    if (scanned === "stop") return keysRead;
+    const scanned = scanPage(page, scan);
+    if (scanned === "stop") return { keysRead };
+    const trips = tripsFor(page);
+    vainRows += trips * tripRows - scanned.matched * matchRows;
+    if (vainRows >= scan.vainRowsMax) return { keysRead, cutAfterKey: decodeMapKey(last[0]) };
     if (scanned.seek !== undefined) cursor.seek(scanned.seek);
-    if (scanned.seek === undefined || hasPaid(page, scanned)) {
+    // It was cheaper than a trip for each key that had to be judged.
+    const hasPaid = page.length >= trialCount && scanned.judged > trips;
+    if (scanned.seek === undefined || hasPaid) {
       if (!hasJumped) count = Math.min(2 * count, pageCountMax);
       hasJumped = false;
     } else if (++jumps === trialJump) {
@@ -65,22 +83,19 @@ export async function scanMatching(
   }
 }
 
-/** It was cheaper than a trip for each key that had to be judged. */
-function hasPaid(page: readonly KvEntry[], { judged }: Scanned): boolean {
-  if (page.length < trialCount) return false;
+/** What a page has cost, its own trip included. */
+function tripsFor(page: readonly KvEntry[]): number {
   const sizeBytes = page.reduce((sum, [, value]) => sum + value.length, 0);
-  return judged > 1 + page.length / tripRows + sizeBytes / tripBytes;
+  return 1 + page.length / tripRows + sizeBytes / tripBytes;
 }
 
 /** "stop" when the visitor had enough. */
 function scanPage(
   page: readonly KvEntry[],
-  prefix: string,
-  filterWords: readonly string[],
-  visit: MatchVisit,
+  { prefix, filterWords, visit }: MatchScan,
 ): Scanned | "stop" {
   let seek: Buffer | undefined;
-  let judged = 0;
+  let [judged, matched] = [0, 0];
   for (const [keyBytes, value] of page) {
     if (seek !== undefined && keyBytes.compare(seek) < 0) continue;
     const key = decodeMapKey(keyBytes);
@@ -89,8 +104,9 @@ function scanPage(
     if (verdict.matched && !visit(key, value)) return "stop";
     seek = verdict.seek;
     judged++;
+    if (verdict.matched) matched++;
   }
-  return { judged, seek };
+  return { judged, matched, seek };
 }
 
 function judge(prefix: string, levels: readonly string[], filterWords: readonly string[]): Verdict {

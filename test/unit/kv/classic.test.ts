@@ -1,7 +1,9 @@
+import { execFile } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import fs from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { promisify } from "node:util";
 import { ClassicLevel } from "classic-level";
 import { expect, test, vi } from "vitest";
 import {
@@ -30,6 +32,14 @@ testContract(
     };
   }),
 );
+
+test("the pages that closed cursors have read do not pile up outside the heap", async () => {
+  await inFolder(async (path) => {
+    const script = join(import.meta.dirname, "../../support/closes-cursors.mjs");
+    const { stdout } = await promisify(execFile)(process.execPath, [script, path]);
+    expect(Number.parseInt(stdout, 10)).toBeLessThan(350e6);
+  });
+}, 60_000);
 
 test("a seek is not made on the event loop, and a closed cursor keeps nothing", async () => {
   await inFolder(async (path) => {

@@ -2,6 +2,7 @@
 
 import { expect, test, vi } from "vitest";
 import type { RetainedStore } from "../../../src/session/retained.ts";
+import type { MatchPage } from "../../../src/store/index.ts";
 import { World } from "../../support/session-world.ts";
 
 const topic = "a/a/a/a/a/a/a/a";
@@ -100,4 +101,51 @@ test("durable readers that do not ack hold one copy of a large message", async (
   const { reader, frames } = await start();
   for (const filter of [topic, topic, ...filters.slice(0, 3)]) await reader(filter, 10, 1000);
   expect([frames.length, new Set(frames).size]).toEqual([5, 1]);
+});
+
+/** 3,000 topics of one shard before the one that `d/+/+/#` finds; searches there hang at first. */
+async function startSearches() {
+  const world = await World.start({ machineSeed: 1 });
+  const shard = world.anyStore.state("d/z/state/deeper");
+  const topics = Array.from(
+    { length: 3000 * world.anyStore.stateShards.length },
+    (_, n) => `d/${n}`,
+  );
+  const near = topics.filter((one) => world.anyStore.state(one) === shard);
+  const retain = (to: string) => world.publish("p", to, "m", { retain: true });
+  for (const one of [...near, "d/z/state/deeper"]) await retain(one);
+  const read = shard.match.bind(shard);
+  const { promise: over, resolve: goOn } = Promise.withResolvers<void>();
+  const isSearch = ({ vainRowsMax = 0 }: MatchPage) => vainRowsMax > 1000;
+  const match = vi
+    .spyOn(shard, "match")
+    .mockImplementation((...all) =>
+      isSearch(all[2]) ? over.then(() => read(...all)) : read(...all),
+    );
+  const searchCount = () => match.mock.calls.filter(([, , page]) => isSearch(page)).length;
+  const reader = async (filter: string) => {
+    const client = await world.client(filter).connect({ expiryS: 0 });
+    await client.subscribe(filter);
+    await world.advance(1000);
+    return client;
+  };
+  return { world, near, reader, goOn, searchCount };
+}
+
+test("searches go two at a time, hold up no other read, and end with their clients", async () => {
+  const { world, near, reader, goOn, searchCount } = await startSearches();
+  const searchers = [];
+  for (const first of ["d", "+"]) {
+    for (const rest of ["+/#", "+/+", "state/+", "state/#", "+/deeper"]) {
+      searchers.push(await reader(`${first}/+/${rest}`));
+    }
+  }
+  expect(searchCount()).toBe(2);
+  expect((await reader(`${near[7]}/#`)).take()).toHaveLength(2);
+  for (const client of searchers.slice(4)) await client.drop();
+  goOn();
+  await world.advance(10_000);
+  const found = searchers.slice(0, 4).map((client) => client.take());
+  expect(found).toEqual(new Array(4).fill(["suback 1", expect.stringContaining("deeper")]));
+  expect(searchCount()).toBe(4);
 });

@@ -76,7 +76,7 @@ describe("match", () => {
     ...["$s/+", "+/$s", "/+", "//x", "+/#", "a/b/#", "a/b/x/#", "é/é", "nobody/#"],
   ];
 
-  test("a filter finds what it matches, in key order, page by page", async () => {
+  test.each([1, 30, 1e9])("all matches come page by page, cut at %d rows", async (vainRowsMax) => {
     const { bench, slab } = await slabWith(topics.map((topic) => `retained/${topic}`));
     for (const filter of filters) {
       const parsed = parseTopicFilter(filter);
@@ -84,7 +84,7 @@ describe("match", () => {
       const found: string[] = [];
       let afterKey: string | undefined;
       do {
-        const options = { countMax: 3, ...(afterKey === undefined ? {} : { afterKey }) };
+        const options = { countMax: 3, vainRowsMax, ...(afterKey && { afterKey }) };
         const page = await bench.run(slab.match("retained", filter, options));
         for (const { key } of page.entries) found.push(key.slice("retained/".length));
         afterKey = page.nextAfterKey;
@@ -92,6 +92,17 @@ describe("match", () => {
       expect([...found].sort(), filter).toEqual(expected);
       expect(new Set(found).size, filter).toBe(found.length);
     }
+  });
+
+  test("a page is cut by what is read in vain, not by the jumps between its matches", async () => {
+    const leaves = ["a", "b", "c"];
+    const keys = Array.from({ length: 3000 }, (_, n) => `r/${Math.floor(n / 3)}/${leaves[n % 3]}`);
+    const { bench, slab } = await slabWith(keys);
+    const page = { countMax: 500, vainRowsMax: 256 };
+    const vain = await bench.run(slab.match("r", "+/+/+", page));
+    expect([vain.entries, vain.nextAfterKey]).toEqual([[], expect.any(String)]);
+    expect(vain.keysRead).toBeLessThan(512);
+    expect((await bench.run(slab.match("r", "+/b", page))).entries).toHaveLength(500);
   });
 
   test("what lies beside the prefix is not looked at", async () => {
