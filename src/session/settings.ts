@@ -136,6 +136,7 @@ export function createSessionCounters() {
     backlogDropped: "messages dropped by backlogMax when their client came back",
     groupsFull: "subscriptions refused because they would make a group beyond sharedGroupsMax",
     groupsClaimed: "times that this node of a cluster began to deal for a shared group",
+    groupLooks: "times that this node of a cluster looked whether a shared group needs something",
     groupMessagesDealt: "messages of shared groups given to a member",
     groupMessagesReturned: "messages of shared groups taken back from members that left",
     groupBodiesDropped: "bodies of messages to be dealt again that were let go before their turn",

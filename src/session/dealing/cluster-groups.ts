@@ -2,12 +2,14 @@
 // is stored, and a dealer for each stored one whose state shard this node leads. Who leads only says
 // who tries: the claim of the group decides.
 //
-// Keeps: the records of what a session has bound are given to no new owner and are not removed while
-// a group may still ask for them.
+// Keeps
+// - The records of what a session has bound are given to no new owner and are not removed while a
+//   group may still ask for them.
+// - Whatever a look goes by stirs the group when it changes: rows, leaders, peers, dealer and desk.
 //
 // A node by itself has none of this.
 
-import { type Cancel, isCodedError, sleep } from "../../base/index.ts";
+import { isCodedError, sleep } from "../../base/index.ts";
 import type { GroupPage, GroupQuery, GroupSummary, PageRequest } from "../api.ts";
 import type { SessionContext } from "../context.ts";
 import {
@@ -24,38 +26,52 @@ import type { InFlightRecord, Owner } from "../core/records.ts";
 import { sessionErrors } from "../errors.ts";
 import { GroupLimit, type NodeGroups, pageOfGroups } from "../groups/groups.ts";
 import { boundName, boundRefs } from "../groups/stored-group.ts";
+import { groupKeys } from "../keys.ts";
 import type { SessionNodes } from "../nodes.ts";
+import { Agenda, lookMs } from "./agenda.ts";
 import { areForgotten } from "./bindings.ts";
 import { Dealer } from "./dealer.ts";
 import { Desk } from "./desk.ts";
 import { claimGroup, endGroup, keepGroup, readStart } from "./group-life.ts";
 import { GroupRows } from "./group-rows.ts";
 
-const lookMs = 250;
 /** A desk answers at once: the channel gives up a silent peer sooner. */
 const roundMs = 5_000;
 /** For a quorum and a dealer: longer than a fail-over. */
 const storeWaitMs = 15_000;
 /** For a round that only a fault holds up: a node that is cut off must go on without it. */
 const roundWaitMs = 2_000;
-/** Groups that are being claimed or ended at a time; the others wait. */
-const changesMax = 64;
+/** Dealers that a pass looks at in turn, stirred or not: nothing tells that a backlog has expired. */
+const sweptMax = 64;
 
 export class ClusterGroups implements NodeGroups {
   readonly #context: SessionContext;
   readonly #nodes: SessionNodes;
-  readonly #rows = new GroupRows();
+  readonly #agenda: Agenda;
+  readonly #rows: GroupRows;
   readonly #limit: GroupLimit;
   readonly #desks = new Map<string, Desk>();
   readonly #dealers = new Map<string, Dealer>();
-  readonly #changing = new Set<string>();
-  #cancelLook: Cancel | undefined;
+  /** Of dealers whose claim may have been written over. */
+  readonly #unproven = new Set<string>();
+  #sweep = this.#dealers.keys();
+  /** State shards, as of the last pass. */
+  #led = new Set<number>();
   #isClosed = false;
 
   constructor(context: SessionContext, nodes: SessionNodes) {
     this.#context = context;
     this.#nodes = nodes;
     this.#limit = new GroupLimit(context);
+    this.#agenda = new Agenda({
+      clock: context.clock,
+      prepare: () => this.#prepare(),
+      lookAt: (name) => this.#lookAt(name),
+    });
+    this.#rows = new GroupRows((name, row) => {
+      if (row === "claim" && this.#dealers.has(name)) this.#unproven.add(name);
+      this.#agenda.stir(name);
+    });
     nodes.handle(roundKind, (from, bytes) => {
       const round = decodeRound(bytes);
       return encodeReport(this.group(round.group).round(from, round));
@@ -75,8 +91,10 @@ export class ClusterGroups implements NodeGroups {
     const known = this.#desks.get(name);
     if (known !== undefined) return known;
     const knock = (node: number): void => this.#knock(node, name);
-    const desk = new Desk({ context: this.#context, rows: this.#rows, name, knock });
+    const stir = (): void => this.#agenda.stir(name);
+    const desk = new Desk({ context: this.#context, rows: this.#rows, name, knock, stir });
     this.#desks.set(name, desk);
+    stir();
     return desk;
   }
 
@@ -185,14 +203,14 @@ export class ClusterGroups implements NodeGroups {
   }
 
   start(): void {
-    this.#look();
+    this.#agenda.start();
   }
 
   async close(): Promise<void> {
     // What members have given back is known to nobody else.
     await this.#until(() => ![...this.#desks.values()].some((desk) => desk.hasNews), roundWaitMs);
     this.#isClosed = true;
-    this.#cancelLook?.();
+    this.#agenda.close();
     const handOver = ([name, dealer]: [string, Dealer]) =>
       dealer.handOver().catch((error: unknown) => this.#failed(name, error));
     await Promise.all([...this.#dealers].map(handOver));
@@ -200,63 +218,106 @@ export class ClusterGroups implements NodeGroups {
 
   // -------------------------------------------------------------- dealers
 
-  #look(): void {
-    this.#cancelLook = this.#context.clock.schedule(lookMs, () => this.#look());
-    for (const [name, dealer] of this.#dealers) this.#lookAtDealer(name, dealer);
-    for (const name of this.#rows.names()) {
-      if (this.#dealers.has(name) || !this.#leads(name)) continue;
+  #prepare(): void {
+    const shards = this.#context.store.stateShards.map(({ number }) => number);
+    const led = new Set(shards.filter((shard) => this.#nodes.leads(shard)));
+    if (led.symmetricDifference(this.#led).size > 0) {
+      this.#led = led;
+      for (const name of this.#rows.names()) this.#agenda.stir(name);
+      for (const name of this.#dealers.keys()) this.#agenda.stir(name);
+    }
+    for (let left = Math.min(sweptMax, this.#dealers.size); left > 0; left--) {
+      const { value: name } = this.#sweep.next();
+      if (name === undefined) this.#sweep = this.#dealers.keys();
+      else this.#agenda.stir(name);
+    }
+  }
+
+  /** True: neither its dealer nor its desk waits for a time. */
+  #lookAt(name: string): boolean {
+    this.#context.counters.groupLooks++;
+    const isDealerAtRest = this.#lookAtDealer(name);
+    const isStored = this.#rows.isClaimed(name) || this.#rows.memberCount(name) > 0;
+    if (isStored && !this.#dealers.has(name) && this.#leads(name)) {
       this.#change(name, () => this.#claim(name));
     }
-    for (const [name, desk] of this.#desks) this.#lookAtDesk(name, desk);
+    return this.#lookAtDesk(name) && isDealerAtRest;
   }
 
-  #lookAtDealer(name: string, dealer: Dealer): void {
-    const { store, counters } = this.#context;
-    const isWanted = (): boolean => this.#rows.memberCount(name) > 0 || !dealer.isDeserted;
-    dealer.look();
-    if (dealer.isClosed) this.#dealers.delete(name);
-    else if (!this.#leads(name)) this.#change(name, () => dealer.handOver());
-    else if (!isWanted()) {
-      this.#change(name, async () => {
-        const { returned } = dealer.figures;
-        // It deals until the end is decided: a member may come while a barrier is waited for.
-        await endGroup(store, name, () => {
-          if (isWanted()) return true;
-          dealer.close();
-          return false;
-        });
-        if (!this.#rows.isClaimed(name)) counters.groupMessagesDropped += returned;
-      });
+  #lookAtDealer(name: string): boolean {
+    const dealer = this.#dealers.get(name);
+    if (dealer === undefined) return true;
+    const isAtRest = dealer.look();
+    if (dealer.isClosed) {
+      this.#dealers.delete(name);
+      this.#unproven.delete(name);
+      return true;
     }
+    if (!this.#leads(name)) this.#change(name, () => dealer.handOver());
+    else if (!this.#isWanted(name, dealer)) this.#change(name, () => this.#end(name, dealer));
+    else if (this.#unproven.has(name)) this.#change(name, () => this.#prove(name, dealer));
+    return isAtRest;
   }
 
-  #lookAtDesk(name: string, desk: Desk): void {
+  #lookAtDesk(name: string): boolean {
+    const desk = this.#desks.get(name);
+    if (desk === undefined) return true;
     const { epoch } = desk;
-    desk.look();
+    const isAtRest = desk.look();
     if (desk.isUnused) this.#desks.delete(name);
-    if (epoch === undefined || this.#rows.isClaimed(name)) return;
+    if (epoch === undefined || this.#rows.isClaimed(name)) return isAtRest;
     // Its claim is gone, or has not come yet.
     this.#change(name, async () => {
       const start = await readStart(this.#context.store, name);
       if (start === "none" && desk.epoch === epoch) desk.ended();
     });
+    return isAtRest;
   }
 
   #leads(name: string): boolean {
-    return this.#nodes.leads(this.#context.store.state(name).number);
+    return this.#led.has(this.#context.store.state(name).number);
   }
 
-  /** One at a time for a group. What is not begun, or fails, is found again by the next look. */
+  #isWanted(name: string, dealer: Dealer): boolean {
+    return this.#rows.memberCount(name) > 0 || !dealer.isDeserted;
+  }
+
   #change(name: string, work: () => Promise<void>): void {
-    if (this.#changing.has(name) || this.#changing.size >= changesMax) return;
-    this.#changing.add(name);
-    work()
-      .catch(async (error: unknown) => {
+    this.#agenda.change(name, async () => {
+      try {
+        await work();
+        return true;
+      } catch (error) {
         this.#failed(name, error);
         const { clock, settings } = this.#context;
         if (!mayPass(error) && !this.#isClosed) await sleep(clock, settings.retryDelayMsMax);
-      })
-      .finally(() => this.#changing.delete(name));
+        return false;
+      }
+    });
+  }
+
+  async #end(name: string, dealer: Dealer): Promise<void> {
+    const { store, counters } = this.#context;
+    const { returned } = dealer.figures;
+    // It deals until the end is decided: a member may come while a barrier is waited for.
+    await endGroup(store, name, () => {
+      if (this.#isWanted(name, dealer)) return true;
+      dealer.close();
+      return false;
+    });
+    if (!this.#rows.isClaimed(name)) counters.groupMessagesDropped += returned;
+  }
+
+  /** A dealer at rest neither writes nor asks, so nothing else would show it that it is fenced. */
+  async #prove(name: string, dealer: Dealer): Promise<void> {
+    this.#unproven.delete(name);
+    try {
+      const claim = await this.#context.store.state(name).get(groupKeys(name).claim);
+      if (claim?.timeUs !== dealer.epoch) dealer.close();
+    } catch (error) {
+      this.#unproven.add(name);
+      throw error;
+    }
   }
 
   #failed(group: string, error: unknown): void {
@@ -271,8 +332,11 @@ export class ClusterGroups implements NodeGroups {
     const stored = await claimGroup(context.store, name, onCorrupt);
     if (stored === undefined || this.#isClosed) return;
     context.counters.groupsClaimed++;
-    const parts = { context, onCorrupt, present: this.#present, ask: this.#ask };
+    const stir = (): void => this.#agenda.stir(name);
+    const parts = { context, onCorrupt, stir, present: this.#present, ask: this.#ask };
     this.#dealers.set(name, new Dealer(parts, stored));
+    // A later claim may have been applied since its own was read.
+    this.#unproven.add(name);
   }
 
   readonly #present = (): Owner[] => {

@@ -32,6 +32,8 @@ export type DealerParts = {
   readonly present: () => readonly Owner[];
   readonly ask: (node: number, round: Round) => Promise<Report | undefined>;
   readonly onCorrupt: OnCorrupt;
+  /** Asks for a look. */
+  readonly stir: () => void;
 };
 
 /** A node, for as long as one line lasts. */
@@ -40,6 +42,8 @@ type Place = Owner & {
   /** Deals that have not left, in order. */
   readonly queue: SlimMap<Open, Deal>;
   readonly forgotten: string[];
+  /** As of the last round. */
+  told?: Figures;
 };
 
 type Seat = Omit<SeatWord, "dealsMax"> & {
@@ -76,9 +80,10 @@ const formerHolder = { node: 0, start: "", sessionEpoch: 1 };
 
 export class Dealer implements GroupHost {
   isClosed = false;
+  /** Commit time of its claim. */
+  readonly epoch: number;
   readonly #parts: DealerParts;
   readonly #name: string;
-  readonly #epoch: number;
   readonly #store: GroupStore;
   readonly #returned: Returned;
   readonly #choice: MemberChoice;
@@ -101,7 +106,7 @@ export class Dealer implements GroupHost {
     const { name, epoch } = stored;
     this.#parts = parts;
     this.#name = name;
-    this.#epoch = epoch;
+    this.epoch = epoch;
     this.#choice = new MemberChoice(context.settings.sharedStrategy);
     this.#returned = new Returned(context, name, {
       ready: () => this.ready(),
@@ -139,18 +144,24 @@ export class Dealer implements GroupHost {
     return { returned, dropped, backlog: returned > 0 || hasWaiting, ...counts };
   }
 
-  /** A few times a second. */
-  look(): void {
-    if (this.isClosed) return;
+  /** A few times a second. True: it needs no further look until it stirs. */
+  look(): boolean {
+    if (this.isClosed) return true;
+    const { figures } = this;
+    let isAtRest = this.#awaitedUntilMs.size === 0 && this.#open.size === 0;
     for (const owner of this.#parts.present()) {
-      (this.#places.get(owner.node) ?? this.#addPlace(owner)).line.look();
+      const { line, told } = this.#places.get(owner.node) ?? this.#addPlace(owner);
+      if (this.#open.size === 0 && told !== undefined && areSame(told, figures)) continue;
+      line.look();
+      isAtRest = false;
     }
     for (const [node, untilMs] of this.#awaitedUntilMs) {
       if (untilMs > this.#nowMs()) continue;
       this.#awaitedUntilMs.delete(node);
       this.ready();
     }
-    this.#lookIntoDue();
+    if (this.#open.size > 0) this.#lookIntoDue();
+    return isAtRest;
   }
 
   knocked(node: number): void {
@@ -160,6 +171,7 @@ export class Dealer implements GroupHost {
   /** Deals and writes nothing more. */
   close(): void {
     this.isClosed = true;
+    this.#parts.stir();
     this.#returned.close();
     this.#store.close();
     for (const { line } of this.#places.values()) line.close();
@@ -183,6 +195,7 @@ export class Dealer implements GroupHost {
   }
 
   deal(message: Ttv, assignment: Assignment, inDoubt: boolean): DealOutcome {
+    this.#parts.stir();
     const seats = this.#seats;
     if (seats.length === 0) return "wait";
     if (inDoubt) {
@@ -251,7 +264,7 @@ export class Dealer implements GroupHost {
   }
 
   #ticket(): string {
-    return `${this.#epoch.toString(36)}.${(++this.#dealCount).toString(36)}`;
+    return `${this.epoch.toString(36)}.${(++this.#dealCount).toString(36)}`;
   }
 
   returned(assignment: Assignment): void {
@@ -269,7 +282,12 @@ export class Dealer implements GroupHost {
     // No member has an assignment itself: desks tell their doubts.
   }
 
+  missed(): void {
+    this.#parts.stir();
+  }
+
   ready(): void {
+    this.#parts.stir();
     if (this.#isPumpPlanned) return;
     this.#isPumpPlanned = true;
     this.#parts.context.clock.soon(() => {
@@ -315,6 +333,7 @@ export class Dealer implements GroupHost {
 
   /** What was said to a node may not have come. */
   lost(node: number): void {
+    this.#parts.stir();
     const place = this.#places.get(node);
     if (place === undefined || this.isClosed) return;
     this.#places.delete(node);
@@ -333,7 +352,8 @@ export class Dealer implements GroupHost {
     this.#awaitedUntilMs.set(node, this.#nowMs() + this.#parts.context.settings.restartGraceMs);
   }
 
-  #nextRound({ queue, line, forgotten }: Place, isFirst: boolean): Round {
+  #nextRound(place: Place, isFirst: boolean): Round {
+    const { queue, line, forgotten } = place;
     const deals: Deal[] = [];
     let bytes = 0;
     for (const [open, deal] of queue.entries()) {
@@ -348,11 +368,13 @@ export class Dealer implements GroupHost {
       open.stage = "out";
       if (open.qos === 2 && binds(open)) open.dueMs = this.#nowMs() + bindMs;
     }
-    const head = { group: this.#name, epoch: this.#epoch, isFirst, figures: this.figures };
+    place.told = this.figures;
+    const head = { group: this.#name, epoch: this.epoch, isFirst, figures: place.told };
     return { forgotten: forgotten.splice(0), deals, ...head };
   }
 
   #heard(place: Place, { seats, fates }: Report, isFirst: boolean): void {
+    this.#parts.stir();
     this.#awaitedUntilMs.delete(place.node);
     for (const [ticket, fate] of fates) {
       const open = this.#open.get(ticket);
@@ -484,6 +506,16 @@ export class Dealer implements GroupHost {
       else if (open.holder.sessionEpoch !== openEpoch) this.#decide(open, "unsent");
     }
   }
+}
+
+function areSame(one: Figures, other: Figures): boolean {
+  return (
+    one.backlog === other.backlog &&
+    one.connectedMembers === other.connectedMembers &&
+    one.dropped === other.dropped &&
+    one.inFlight === other.inFlight &&
+    one.returned === other.returned
+  );
 }
 
 function isInDoubt({ former }: Seat): boolean {

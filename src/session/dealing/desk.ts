@@ -25,6 +25,8 @@ export type DeskParts = {
   readonly name: string;
   /** Asks the dealer at this node for a round. It may not hear it. */
   readonly knock: (node: number) => void;
+  /** Asks for a look. */
+  readonly stir: () => void;
 };
 
 type Seat = {
@@ -138,6 +140,7 @@ export class Desk implements MemberGroup {
 
   #changeSeats(): void {
     this.#seatsChanged = true;
+    this.#parts.stir();
     this.#plan();
   }
 
@@ -147,6 +150,7 @@ export class Desk implements MemberGroup {
   round(node: number, { epoch, isFirst, figures, forgotten, deals }: Round): Report | undefined {
     if (isFirst ? epoch < (this.epoch ?? 0) : epoch !== this.epoch) return undefined;
     this.#dealer = { node, epoch };
+    this.#parts.stir();
     // What the group had lost before this node first heard of it may have been told elsewhere.
     const missedCount = figures.dropped - (this.figures ?? figures).dropped;
     if (missedCount > 0) this.live.missed(missedCount);
@@ -181,20 +185,24 @@ export class Desk implements MemberGroup {
   /** The group is not stored any more: nobody will ask. */
   ended(): void {
     this.#dealer = undefined;
+    this.#parts.stir();
     this.figures = undefined;
     for (const ticket of this.#hands.keys()) this.#forget(ticket);
     this.#beginAnew();
   }
 
-  /** A few times a second. */
-  look(): void {
+  /** A few times a second. True: it needs no further look until it stirs. */
+  look(): boolean {
+    let isAtRest = !this.hasNews;
     for (const seat of this.#seats.values()) {
+      if (seat.isFull || seat.waiting.length > 0) isAtRest = false;
       if (seat.waiting.length === 0 || this.#nowMs() - seat.sinceMs < stalledMsMax) continue;
       seat.isFull = true;
       this.#giveBack(seat);
     }
     this.#hasKnocked = false;
-    this.#plan();
+    if (!isAtRest) this.#plan();
+    return isAtRest;
   }
 
   #beginAnew(): void {
@@ -309,6 +317,7 @@ export class Desk implements MemberGroup {
     const stays = hand.isRemembered && (fate === "done" || fate === "unsure");
     if (!stays) this.#hands.delete(ticket);
     this.#fates.set(ticket, fate);
+    this.#parts.stir();
     this.#planKnock();
   }
 }

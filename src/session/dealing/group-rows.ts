@@ -8,12 +8,20 @@ import { sharedTopicFilter } from "../groups/member.ts";
 import { groupClaimSuffix, groupPrefix, groupStartSuffix, subscriptionPrefix } from "../keys.ts";
 import { decodeStart } from "./start-row.ts";
 
+/** Within the apply. */
+export type OnGroupRow = (name: string, row: "claim" | "member") => void;
+
 export class GroupRows {
+  readonly #onRow: OnGroupRow | undefined;
   readonly #claimed = new Set<string>();
   readonly #members = new Map<string, number>();
   readonly #starts = new Map<string, Positions>();
   /** Reasons why a group takes a place: its claim, rows of members, such rows on their way. */
   readonly #kept = new Map<string, number>();
+
+  constructor(onRow?: OnGroupRow) {
+    this.#onRow = onRow;
+  }
 
   get keptCount(): number {
     return this.#kept.size;
@@ -64,9 +72,11 @@ export class GroupRows {
       const name = decodeGroup(value);
       this.#claimed.add(name);
       this.keep(name, 1);
+      this.#onRow?.(name, "claim");
       return () => {
         this.#claimed.delete(name);
         this.keep(name, -1);
+        this.#onRow?.(name, "claim");
       };
     });
   }
@@ -74,6 +84,7 @@ export class GroupRows {
   #count(name: string, change: 1 | -1): void {
     addTo(this.#members, name, change);
     this.keep(name, change);
+    this.#onRow?.(name, "member");
   }
 }
 

@@ -14,7 +14,7 @@ export type LineParts = {
   readonly refused: () => void;
 };
 
-/** Between two rounds without a reason: they bring figures, and show a dealer that it is none. */
+/** Between two rounds that only bring figures, or show a dealer with open deals that it is none. */
 const idleMs = 2_000;
 /** Pause where the way to the node is full. */
 const busyMs = 20;
