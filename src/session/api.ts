@@ -525,7 +525,7 @@ export type GroupSummary = {
   readonly returned: number;
   /** Messages wait for a member. */
   readonly backlog: boolean;
-  /** Messages lost to retention or damage since the group has been durable. */
+  /** Lost to retention or damage, or given up by a dealer, since the group has been durable. */
   readonly dropped: number;
 };
 

@@ -162,7 +162,7 @@ export const sharedGroup = v.object({
   inFlight: v.pipe(whole, v.description("dealt and not finished")),
   returned: v.pipe(whole, v.description("to be dealt again")),
   backlog: v.pipe(flag, v.description("messages wait for a member")),
-  dropped: v.pipe(whole, v.description("lost to retention or damage")),
+  dropped: v.pipe(whole, v.description("lost to retention or damage, or given up on a cluster")),
 });
 
 // ---------------------------------------------------------------- messages

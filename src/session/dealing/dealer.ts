@@ -224,11 +224,17 @@ export class Dealer implements GroupHost {
     if (message.qos === 1 && this.#inDoubt.delete(assignment)) {
       return this.deal(message, assignment, false);
     }
-    if (refusers === undefined) counters.groupMessagesDropped++;
+    if (refusers === undefined) this.#giveUp();
     else if ([...refusers.values()].includes("refused")) counters.tooLargeDropped++;
     else counters.deniedDropped++;
     assignment.done();
     return "refused";
+  }
+
+  /** One message that no member will get. Desks tell their members by the figure `dropped`. */
+  #giveUp(): void {
+    this.#parts.context.counters.groupMessagesDropped++;
+    this.#store.lost(1);
   }
 
   #give(seat: Seat, assignment: Assignment, message: Ttv, qos: Qos): void {
@@ -282,7 +288,9 @@ export class Dealer implements GroupHost {
     // No member has an assignment itself: desks tell their doubts.
   }
 
+  /** At once: a member that leaves is told nothing more. */
   missed(): void {
+    for (const { line } of this.#places.values()) line.want();
     this.#parts.stir();
   }
 
@@ -472,14 +480,14 @@ export class Dealer implements GroupHost {
   }
 
   #lookIntoDue(): void {
-    const { counters, logger } = this.#parts.context;
+    const { logger } = this.#parts.context;
     const nowMs = this.#nowMs();
     const byClient = new Map<string, Open[]>();
     for (const open of this.#open.values()) {
       if (open.stage !== "out" || open.dueMs > nowMs) continue;
       if (!binds(open)) {
         // It may have been half delivered, and must reach nobody else (4.8.2).
-        counters.groupMessagesDropped++;
+        this.#giveUp();
         this.#decide(open, "done");
       } else if (!this.#reading.has(open.clientId)) {
         open.dueMs = nowMs + bindMs;

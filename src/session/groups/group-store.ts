@@ -128,7 +128,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     return this.#cursor;
   }
 
-  /** Messages that retention or damage removed before they were dealt. */
+  /** Messages that retention or damage removed before they were dealt, or a dealer gave up. */
   get dropped(): number {
     return this.#dropped;
   }
