@@ -46,6 +46,7 @@ export class MapFront implements MapShard {
       },
       // What it lost to is applied here when it is told so.
       afterConflict: () => Promise.resolve(),
+      refused: () => void replica.counters.transactionsRefused++,
     });
   }
 

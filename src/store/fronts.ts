@@ -96,6 +96,8 @@ export interface MapReplica
   roomRefusal(writes: readonly MapWrite[]): CodedError | undefined;
   /** Why these can never be written. */
   writesError(writes: readonly MapWrite[]): CodedError | undefined;
+  /** Its front counts the transactions that it refuses here. */
+  readonly counters: { transactionsRefused: number };
 }
 
 /** Puts something in front of each shard that is opened. */

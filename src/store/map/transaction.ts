@@ -45,7 +45,7 @@ export interface TransactionHost {
   /** Resolves when reading again can show something new. */
   afterConflict(): Promise<void>;
   /** For too many under way, or too much. */
-  refused?(): void;
+  refused(): void;
 }
 
 /**
@@ -69,7 +69,7 @@ export class TransactionRunner {
   /** @throws STORE_TX_CONFLICT after 8 attempts; STORE_LIMIT_REACHED. */
   async run<T>(body: TransactionBody<T>): Promise<{ timeUs: number; value: T }> {
     if (this.#underWay.count >= underWayMax) {
-      this.#host.refused?.();
+      this.#host.refused();
       const limit = "the number of transactions under way";
       this.#tooMany ??= storeErrors.limitReached({ limit, max: underWayMax });
       throw this.#tooMany;
@@ -230,7 +230,7 @@ class Transaction implements MapTransaction {
     if (error !== undefined) throw error;
     const allBytes = this.#underWay.sizeBytes + bytes - this.#bytes;
     if (allBytes > underWayBytesMax) {
-      this.#host.refused?.();
+      this.#host.refused();
       const limit = "bytes of all transactions under way";
       throw storeErrors.limitReached({ limit, max: underWayBytesMax });
     }

@@ -13,3 +13,21 @@ test("a write on its way to the leader holds what its buffer held at the call", 
     [..."ab"].map((key) => ({ kind: "write", writes: [{ key, value: Buffer.from(key) }] })),
   );
 });
+
+test.each([
+  { beyond: "their number", count: 65_536 + 2, value: undefined },
+  { beyond: "the bytes that they have put", count: 268 + 2, value: Buffer.alloc(1_000_000) },
+])("transactions that are refused beyond $beyond are counted", async ({ count, value }) => {
+  const replica = { appliedUs: 0, counters: { transactionsRefused: 0 } };
+  const front = new MapFront(replica as unknown as MapReplica, () => undefined);
+  const { promise: never } = Promise.withResolvers<void>();
+  const calls = Array.from({ length: count }, () =>
+    front.transact(async (tx) => {
+      if (value !== undefined) tx.put("k", value);
+      await never;
+    }),
+  );
+  const refusal = { status: "rejected", reason: { code: "STORE_LIMIT_REACHED" } };
+  expect(await Promise.allSettled(calls.slice(-2))).toMatchObject([refusal, refusal]);
+  expect(replica.counters.transactionsRefused).toBe(2);
+});
