@@ -53,7 +53,7 @@ import type { KeepSettings } from "./core/kept-log.ts";
 import { copyRateOf } from "./core/moves.ts";
 import { type RosterCommand, servingSites } from "./core/roster.ts";
 import type { NodeKind } from "./core/roster-codec.ts";
-import { releaseVersions, type Versions } from "./core/versions.ts";
+import { releaseVersions, type Versions, versionOf } from "./core/versions.ts";
 import { clusterErrors } from "./errors.ts";
 import { Forwarder } from "./forwarder.ts";
 import { expectedOf, type Founding, identityOf, raftDirOf } from "./founding.ts";
@@ -214,9 +214,10 @@ async function openInto(
   );
   const { keep, copies } = settings;
   const machine = new RosterMachine({ versions, clock, logger, onEnded: fail });
+  const foldsNames = (): boolean => machine.roster.version >= versionOf.foldedNames;
   const logs = new RaftLogs(
     { node, voters, keep, copies },
-    { clock, log, logger, copyRateOf: (shard) => copyRateOf(machine.roster, shard) },
+    { clock, log, logger, foldsNames, copyRateOf: (shard) => copyRateOf(machine.roster, shard) },
   );
   const machineOf = (group: number): StateMachine =>
     group === rosterGroup ? machine : logs.machineOf(group);

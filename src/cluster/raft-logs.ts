@@ -33,6 +33,8 @@ export type RaftLogsParts = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly log: WriteAheadLog;
+  /** Whether the version in force has `foldedNames`. */
+  readonly foldsNames: () => boolean;
   /** Bytes a second at which a shard is copied, where a move of it is throttled. */
   readonly copyRateOf?: (shard: number) => number | undefined;
 };
@@ -57,6 +59,7 @@ const overtakenHelp =
 
 export class RaftLogs implements ShardLogs, ForwardPeers {
   readonly counters: ClusterCounters = createClusterCounters();
+  readonly foldsNames: () => boolean;
   readonly #settings: RaftLogsSettings;
   readonly #clock: Clock;
   readonly #log: WriteAheadLog;
@@ -72,6 +75,7 @@ export class RaftLogs implements ShardLogs, ForwardPeers {
   onTold: ((shard: number, from: number, data: Uint8Array) => void) | undefined;
 
   constructor(settings: RaftLogsSettings, parts: RaftLogsParts) {
+    this.foldsNames = parts.foldsNames;
     this.#settings = settings;
     this.#clock = parts.clock;
     this.#logger = parts.logger;

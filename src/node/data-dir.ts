@@ -31,7 +31,7 @@ import { closeAfterFailure } from "./failed-start.ts";
  * Highest format of a data directory that this version reads, and that of a node by itself
  * (docs/formats/data-dir.md).
  */
-export const dataFormat = 5;
+export const dataFormat = 6;
 /** Builds that know no clusters refuse it. Of the others the version of its cluster decides. */
 const replicaFormat = 3;
 

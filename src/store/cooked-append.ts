@@ -10,6 +10,7 @@ import type { Lts } from "./core/lts.ts";
 import type { LtsRecord } from "./core/lts-trie.ts";
 import type { Place } from "./core/place.ts";
 import { flagsOf } from "./deliverable.ts";
+import type { EntryNames } from "./entry-names.ts";
 import type { EvidenceTable } from "./evidence.ts";
 import { appendBytesMax, logItemKind, writeAppend } from "./log-items.ts";
 import type { Item } from "./machine.ts";
@@ -85,9 +86,9 @@ export class CookedAppend implements Item, TtvSource {
     return this.request.expiryOffset;
   }
 
-  encode(writer: ByteWriter, timeUs: number): void {
+  encode(writer: ByteWriter, timeUs: number, names: EntryNames): void {
     this.timeUs = timeUs;
-    writeAppend(writer, this);
+    writeAppend(writer, this, names);
   }
 
   /** Its entry is committed: the frame is the end of its bytes there. */

@@ -26,6 +26,7 @@ import type { Lts } from "./core/lts.ts";
 import type { LtsRecord } from "./core/lts-trie.ts";
 import { notedPlace, type Place } from "./core/place.ts";
 import { flagsOf } from "./deliverable.ts";
+import type { EntryNames } from "./entry-names.ts";
 import { type EvidenceItem, itemAt, writeEvidence } from "./evidence.ts";
 import { beginRunAppend, logItemKind, namesBytesMax, topicBytesMax } from "./log-items.ts";
 import type { Item } from "./machine.ts";
@@ -177,7 +178,7 @@ export class CookedRun implements Item, RunSpan {
     return { topics, places, publisher, flags, bytes: asBuffer(bytes), starts, firstUs, expiry };
   }
 
-  encode(writer: ByteWriter, timeUs: number): void {
+  encode(writer: ByteWriter, timeUs: number, names: EntryNames): void {
     this.#firstUs = timeUs;
     const { bytes, starts, topics, expiry } = this.#run;
     const places = this.#places;
@@ -187,14 +188,14 @@ export class CookedRun implements Item, RunSpan {
     for (let at = this.from; at < this.to; at++) {
       const place = places[at] as Place;
       if (at === stampedAt) {
-        this.#encodeHead(writer, at, this.writer);
+        this.#encodeHead(writer, names, at, this.writer);
       } else if (place === head?.place) {
         writer.again(this.#beginLike(writer, head, at), head.to);
       } else if (place.stream === head?.place.stream && !this.learned?.has(at)) {
         writer.again(this.#beginLike(writer, head, at), head.topicFrom);
         writer.string(topics[at] as string).again(head.topicTo, head.to);
       } else {
-        head = this.#encodeHead(writer, at, undefined);
+        head = this.#encodeHead(writer, names, at, undefined);
       }
       if (expiry !== undefined) {
         writer.varint(expiry.timesUs[at] as number).varint(expiry.offsets[at] as number);
@@ -214,18 +215,23 @@ export class CookedRun implements Item, RunSpan {
   }
 
   /** Undefined where no later one begins with the same bytes. */
-  #encodeHead(writer: ByteWriter, at: number, stamp: WriterStamp | undefined): Head | undefined {
+  #encodeHead(
+    writer: ByteWriter,
+    names: EntryNames,
+    at: number,
+    stamp: WriterStamp | undefined,
+  ): Head | undefined {
     const { topics, publisher, expiry } = this.#run;
     const place = this.#places[at] as Place;
     const learned = this.learned?.get(at) ?? nothingLearned;
     const from = writer.length;
     // Their times follow each other.
     if (at > this.from) writer.u8(this.kind).u8(1);
-    beginRunAppend(writer, this.evidence[at - this.from], stamp, learned);
+    beginRunAppend(writer, names, this.evidence[at - this.from], stamp, learned);
     const streamFrom = writer.length;
     const topicFrom = writer.varint(place.stream).length;
     const topicTo = writer.string(topics[at] as string).length;
-    writer.string(publisher).u8(this.#flags);
+    names.write(writer, publisher).u8(this.#flags);
     const to = (expiry === undefined ? writer.u8(0).u8(0) : writer).length;
     const isUsual = at > this.from && learned.length === 0;
     return isUsual ? { place, from, streamFrom, topicFrom, topicTo, to } : undefined;
@@ -255,8 +261,8 @@ export class CookedReleases implements Item {
   static cook(shard: Shard, parts: ReleaseRunParts): boolean {
     const table = parts.reign.evidence();
     const item = new CookedReleases(parts);
-    if (item.count === 0 || item.count > runAppendsMax || item.sizeBytes > itemBytesMax)
-      return false;
+    // Not `itemBytesMax`: a long name counts in `sizeBytes` for each, and is written once.
+    if (item.count === 0 || item.count > runAppendsMax) return false;
     if ((shard.refusal ?? shard.sizeError(item.sizeBytes)) !== undefined) return false;
     if (!table?.areTaken(parts.publisher, parts.evidence)) return false;
     for (const one of item.evidence) table.decideRelease(one, nobody);
@@ -272,12 +278,15 @@ export class CookedReleases implements Item {
     this.#done = done;
   }
 
-  encode(writer: ByteWriter): void {
+  encode(writer: ByteWriter, _: number, names: EntryNames): void {
     const { evidence } = this;
-    const from = writer.length;
-    writeEvidence(writer, evidence[0] as EvidenceItem);
+    writeEvidence(writer, evidence[0] as EvidenceItem, names);
+    if (evidence.length === 1) return;
+    // The rest are like the second: the first may spell out a name that they refer to.
+    const from = writer.u8(this.kind).u8(1).length;
+    writeEvidence(writer, evidence[1] as EvidenceItem, names);
     const idFrom = writer.length - packetIdBytes;
-    for (let at = 1; at < evidence.length; at++) {
+    for (let at = 2; at < evidence.length; at++) {
       const { packetId } = evidence[at] as EvidenceItem;
       writer.u8(this.kind).u8(1).again(from, idFrom).u16(packetId);
     }

@@ -548,7 +548,11 @@ export function holdsByShard({
   return logs.map((log, at) => [log.number, placed[at]?.summary?.holds ?? log.holds.list]);
 }
 
+/** Messages of one publisher come in rows, and each asks several times. */
+let lastHashed = { publisher: "", hash: hash32("") };
+
 /** The shard of a publisher. */
 export function shardOf<T extends object>(logs: readonly T[], publisher: string): T {
-  return assertPresent(logs[hash32(publisher) % logs.length], "a database has shards");
+  if (lastHashed.publisher !== publisher) lastHashed = { publisher, hash: hash32(publisher) };
+  return assertPresent(logs[lastHashed.hash % logs.length], "a database has shards");
 }

@@ -6,9 +6,14 @@
 // taken only while it is free, so the store has no row to delete that is not noted already.
 // The leader of a replicated shard looks up an owner for each batch that names it. Most have a claim
 // and no id: that is remembered until their rows change.
+// Each key holds the name of its owner. Where that is long and many of its ids change at once, they
+// all move into one row, its *list*, which is read and written anew until it is empty. An owner has
+// a list or rows of single ids, never both.
 
 import { assertPresent, ByteWriter, createLru, hash32, SerialMap } from "../base/index.ts";
 import type { KvBatch } from "../kv/index.ts";
+import { isLongName } from "./entry-names.ts";
+import { IdList, isList, visitList } from "./evidence-list.ts";
 import { rowPrefix, type ShardStore } from "./shard-store.ts";
 
 export type RowOwner = { readonly publisher: string; readonly incarnation: number };
@@ -26,6 +31,9 @@ type Changes = { readonly deletes: Set<number>; readonly puts: SerialMap<Mark> }
 /** By the name of their owner. */
 type DirtyRows = Map<string, Changes>;
 
+/** What a checkpoint writes for the ids of an owner: its list, if any is left, in place of these. */
+type Listed = { readonly list: Buffer | undefined; readonly singles: readonly number[] };
+
 /** Values of rows. */
 const taken = Buffer.from([1]);
 const routed = Buffer.from([2]);
@@ -35,6 +43,17 @@ export const claimId = 0;
 
 const allRows = Buffer.from([rowPrefix.evidence]);
 const idBytes = 2;
+/**
+ * Behind the name in the key of a list. It is the owner's last: a scan that goes on in a store that
+ * was opened anew finds there the ids that have moved meanwhile.
+ */
+const listSuffix = "\xff\xff\xff";
+/** What a name has beside its publisher. */
+const nameOverheadBytes = 10;
+/** Changes of a checkpoint that begin a list: for fewer, rows are cheaper than the read. */
+const listedChangesMin = 8;
+/** Lists that are read at a time; each may take a millisecond of the turn in which it comes. */
+const listReadsMax = 32;
 /** With 10,000 owners of rows in a shard, one in fourteen of the others is looked for in vain. */
 const ownerBits = 2 ** 17;
 /** Some 20,000 publishers of a shard; those silent for the longest are read from the store again. */
@@ -46,12 +65,15 @@ type BareClaim = Pick<OwnerRows, "claimUs">;
 
 export class EvidenceRows {
   readonly #store: ShardStore;
+  readonly #foldsNames: () => boolean;
   /** What the next checkpoint writes. */
   #dirty: DirtyRows = new Map();
   #flushing: DirtyRows | undefined;
+  /** Of `#flushing`, by the name of their owner. */
+  readonly #listed = new Map<string, Listed>();
   /** Checkpoints that went into the store: whoever scans it meanwhile scans again. */
   #committedCount = 0;
-  /** From the first row on. */
+  /** From the first row on. The key of a list has a bit too. */
   #mayHaveRows: Uint8Array | undefined;
   /** Resolves when the owners that an earlier process has left have their bits. */
   #surveyed: Promise<void> | undefined;
@@ -63,8 +85,9 @@ export class EvidenceRows {
     (_, name) => bareClaimBytes + name.length,
   );
 
-  constructor(store: ShardStore) {
+  constructor(store: ShardStore, foldsNames: () => boolean) {
     this.#store = store;
+    this.#foldsNames = foldsNames;
   }
 
   /** REQUIRES: the id is free. */
@@ -97,8 +120,7 @@ export class EvidenceRows {
     if (this.#mayHaveRows === undefined && this.#dirty.size === 0) return true;
     const name = ownerName(owner);
     if ((this.#dirty.get(name)?.puts.size ?? 0) > 0) return false;
-    const bit = hash32(name) % ownerBits;
-    return ((this.#mayHaveRows?.[bit >>> 3] ?? 0) & (1 << (bit & 7))) === 0;
+    return !this.#isNoted(name);
   }
 
   async load(owner: RowOwner): Promise<OwnerRows> {
@@ -114,6 +136,7 @@ export class EvidenceRows {
       ids.clear();
       found.claimUs = 0;
       await this.#store.scan(Buffer.from(name, "latin1"), (key, value) => {
+        if (isList(value)) return visitList(value, (id, isRouted) => ids.set(id, isRouted));
         const id = key.readUInt16BE(key.length - idBytes);
         if (id === claimId) found.claimUs = Number(value.readBigUInt64BE(1));
         else ids.set(id, value.equals(routed));
@@ -135,39 +158,100 @@ export class EvidenceRows {
 
   /** All ids that are taken and not released. */
   async unreleased(): Promise<TakenId[]> {
-    const names = new Set<string>();
+    const byOwner = new Map<string, Set<number>>();
+    const idsOf = (name: string) => byOwner.getOrInsertComputed(name, () => new Set());
     for (let count = -1; count !== this.#committedCount;) {
       count = this.#committedCount;
-      names.clear();
-      await this.#store.scan(allRows, (key) => names.add(key.toString("latin1")));
+      byOwner.clear();
+      await this.#store.scan(allRows, (key, value) => {
+        const ids = idsOf(nameOfRow(key, value));
+        if (isList(value)) visitList(value, (id) => ids.add(id));
+        else ids.add(key.readUInt16BE(key.length - idBytes));
+      });
     }
     for (const rows of [this.#flushing, this.#dirty]) {
-      for (const [owner, { deletes, puts }] of rows ?? []) {
-        for (const packetId of deletes) names.delete(rowName(owner, packetId));
-        for (const packetId of puts.keys()) names.add(rowName(owner, packetId));
+      for (const [name, { deletes, puts }] of rows ?? []) {
+        const ids = idsOf(name);
+        for (const packetId of deletes) ids.delete(packetId);
+        for (const packetId of puts.keys()) ids.add(packetId);
       }
     }
-    return [...names].map(parseRowName).filter(({ packetId }) => packetId !== claimId);
+    return [...byOwner].flatMap(([name, ids]) => {
+      const { publisher, incarnation } = parseName(name);
+      ids.delete(claimId);
+      return Array.from(ids, (packetId) => ({ publisher, incarnation, packetId }));
+    });
   }
 
-  /** Takes the rows that changed since the last capture; give them to `finish`. */
+  /** Takes the rows that changed since the last capture: `prepare`, add them, then `finish`. */
   capture(): (batch: KvBatch) => void {
     this.#flushing = this.#dirty;
     this.#dirty = new Map();
     const rows = this.#flushing;
-    for (const [name, { puts }] of rows) if (puts.size > 0) this.#noteOwner(name);
+    for (const [name, { puts }] of rows) if (puts.size > 0) this.#note(name);
     return (batch) => {
       for (const [owner, { deletes, puts }] of rows) {
         const keyOf = (packetId: number) => Buffer.from(rowName(owner, packetId), "latin1");
-        for (const packetId of deletes) if (!puts.has(packetId)) batch.delete(keyOf(packetId));
-        for (const [packetId, mark] of puts.entries()) batch.put(keyOf(packetId), encodeMark(mark));
+        const listed = this.#listed.get(owner);
+        const hasRow = (packetId: number) => listed === undefined || packetId === claimId;
+        for (const id of deletes) if (hasRow(id) && !puts.has(id)) batch.delete(keyOf(id));
+        for (const [id, mark] of puts.entries()) {
+          if (hasRow(id)) batch.put(keyOf(id), encodeMark(mark));
+        }
+        if (listed === undefined) continue;
+        for (const packetId of listed.singles) batch.delete(keyOf(packetId));
+        const key = Buffer.from(owner + listSuffix, "latin1");
+        if (listed.list === undefined) batch.delete(key);
+        else batch.put(key, listed.list);
       }
     };
+  }
+
+  /** Makes the lists of what was captured. */
+  async prepare(): Promise<void> {
+    const rows = assertPresent(this.#flushing, "prepare without capture");
+    const long = [...rows].filter(([name, changes]) => isLong(name) && countIds(changes) > 0);
+    if (long.length === 0) return;
+    this.#surveyed ??= this.#survey();
+    await this.#surveyed;
+    for (let from = 0; from < long.length; from += listReadsMax) {
+      const some = long.slice(from, from + listReadsMax);
+      // None may end behind `finish`.
+      const ends = await Promise.allSettled(some.map((each) => this.#makeList(...each)));
+      for (const end of ends) if (end.status === "rejected") throw end.reason;
+    }
+  }
+
+  /** A list that is there is kept up, whoever wrote it: this replica may be a copy of a later one. */
+  async #makeList(name: string, changes: Changes): Promise<void> {
+    const begins = countIds(changes) >= listedChangesMin && this.#foldsNames();
+    if (!begins && !this.#isNoted(name + listSuffix)) return;
+    const ids = new IdList();
+    const singles: number[] = [];
+    let hasList = false;
+    await this.#store.scan(Buffer.from(name, "latin1"), (key, value) => {
+      const id = key.readUInt16BE(key.length - idBytes);
+      if (isList(value)) {
+        hasList = true;
+        visitList(value, ids.take);
+      } else if (id !== claimId) {
+        singles.push(id);
+        ids.take(id, value.equals(routed));
+      }
+    });
+    if (!begins && !hasList) return;
+    for (const id of changes.deletes) ids.release(id);
+    for (const [id, mark] of changes.puts.entries()) {
+      if (id !== claimId) ids.take(id, mark === "routed");
+    }
+    this.#note(name + listSuffix);
+    this.#listed.set(name, { list: ids.encode(), singles });
   }
 
   finish(committed: boolean): void {
     const rows = assertPresent(this.#flushing, "finish without capture");
     this.#flushing = undefined;
+    this.#listed.clear();
     if (committed) {
       this.#committedCount++;
       return;
@@ -198,8 +282,10 @@ export class EvidenceRows {
 
   async #survey(): Promise<void> {
     try {
-      await this.#store.scan(allRows, (key) => {
-        this.#noteOwner(key.toString("latin1", 0, key.length - idBytes));
+      await this.#store.scan(allRows, (key, value) => {
+        const name = nameOfRow(key, value);
+        this.#note(name);
+        if (isList(value)) this.#note(name + listSuffix);
       });
       this.#isSurveyed = true;
     } catch (error) {
@@ -208,7 +294,12 @@ export class EvidenceRows {
     }
   }
 
-  #noteOwner(name: string): void {
+  #isNoted(name: string): boolean {
+    const bit = hash32(name) % ownerBits;
+    return ((this.#mayHaveRows?.[bit >>> 3] ?? 0) & (1 << (bit & 7))) !== 0;
+  }
+
+  #note(name: string): void {
     this.#mayHaveRows ??= new Uint8Array(ownerBits / 8);
     const bit = hash32(name) % ownerBits;
     this.#mayHaveRows[bit >>> 3] = (this.#mayHaveRows[bit >>> 3] as number) | (1 << (bit & 7));
@@ -240,13 +331,25 @@ function rowName(owner: string, packetId: number): string {
   return owner + String.fromCharCode(packetId >>> 8, packetId & 0xff);
 }
 
-function parseRowName(name: string): TakenId {
+function nameOfRow(key: Buffer, value: Buffer): string {
+  return key.toString("latin1", 0, key.length - (isList(value) ? listSuffix.length : idBytes));
+}
+
+/** By its bytes. Part of the format: lists of others are not looked for. */
+function isLong(name: string): boolean {
+  return isLongName(name.slice(nameOverheadBytes));
+}
+
+/** Packet ids that change; one that is in both may count twice. */
+function countIds({ deletes, puts }: Changes): number {
+  return deletes.size + puts.size - Number(deletes.has(claimId)) - Number(puts.has(claimId));
+}
+
+function parseName(name: string): RowOwner {
   const key = Buffer.from(name, "latin1");
-  const idAt = key.length - idBytes;
-  const incarnationAt = idAt - 8;
+  const incarnationAt = key.length - 8;
   return {
     publisher: key.toString("utf8", 1, incarnationAt - 1),
     incarnation: Number(key.readBigUInt64BE(incarnationAt)),
-    packetId: key.readUInt16BE(idAt),
   };
 }

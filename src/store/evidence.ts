@@ -18,6 +18,7 @@ import {
 } from "../base/index.ts";
 import type { KvBatch } from "../kv/index.ts";
 import type { PublisherClaim, RunEvidence } from "./api.ts";
+import { type EntryNames, readPublisher } from "./entry-names.ts";
 import { storeErrors } from "./errors.ts";
 import { claimId, EvidenceRows, ownerName, type RowOwner, type TakenId } from "./evidence-rows.ts";
 import type { ShardStore } from "./shard-store.ts";
@@ -113,8 +114,9 @@ export class EvidenceTable {
   /** Those who repeated them. */
   readonly #releases = new OnTheWay<Waiter[]>();
 
-  constructor(store: ShardStore) {
-    this.#rows = new EvidenceRows(store);
+  /** `foldsNames`: whether ids of a long name may share a row. */
+  constructor(store: ShardStore, foldsNames: () => boolean = () => true) {
+    this.#rows = new EvidenceRows(store, foldsNames);
   }
 
   /** Loads the taken ids of an incarnation. Must have resolved before `decide`. */
@@ -345,6 +347,11 @@ export class EvidenceTable {
     return this.#rows.capture();
   }
 
+  /** Behind `capture`, before its rows are added. */
+  prepare(): Promise<void> {
+    return this.#rows.prepare();
+  }
+
   finish(committed: boolean): void {
     this.#rows.finish(committed);
   }
@@ -426,13 +433,13 @@ export function itemAt(publisher: string, claim: PublisherClaim, packetId: numbe
 }
 
 /** The packet id is the last of it. */
-export function writeEvidence(writer: ByteWriter, item: EvidenceItem): void {
-  writer.string(item.publisher).u64(item.incarnation).u64(item.ownerEpoch).u16(item.packetId);
+export function writeEvidence(writer: ByteWriter, item: EvidenceItem, names: EntryNames): void {
+  names.write(writer, item.publisher).u64(item.incarnation).u64(item.ownerEpoch).u16(item.packetId);
 }
 
 export function readEvidence(reader: ByteReader): EvidenceItem {
   return {
-    publisher: reader.string(),
+    publisher: readPublisher(reader),
     incarnation: reader.u64(),
     ownerEpoch: reader.u64(),
     packetId: reader.u16(),

@@ -7,6 +7,7 @@ import { ByteReader, ByteSource, ByteWriter } from "../base/index.ts";
 import type { AppendRequest, WriterStamp } from "./api.ts";
 import { readLtsRecords, writeLtsRecords } from "./core/lts-codec.ts";
 import type { LtsRecord } from "./core/lts-trie.ts";
+import { type EntryNames, readPublisher, skipPublisher } from "./entry-names.ts";
 import { type EvidenceItem, itemOf, readEvidence, writeEvidence } from "./evidence.ts";
 import type { Ttv, TtvRunSource } from "./types.ts";
 import { readStamp, writeStamp } from "./writers.ts";
@@ -84,7 +85,7 @@ export function learnedBytesMax(records: readonly LtsRecord[]): number {
   return sizeBytes;
 }
 
-export function writeAppend(writer: ByteWriter, cooked: AppendParts): void {
+export function writeAppend(writer: ByteWriter, cooked: AppendParts, names: EntryNames): void {
   const { request, learned } = cooked;
   const { evidence, publisher } = request;
   writer.u8(
@@ -94,17 +95,19 @@ export function writeAppend(writer: ByteWriter, cooked: AppendParts): void {
       (request.keep ? hasBody : 0) |
       (evidence?.routed === true ? isRouted : 0),
   );
-  if (evidence !== undefined) writeEvidence(writer, itemOf(publisher, evidence));
+  if (evidence !== undefined) writeEvidence(writer, itemOf(publisher, evidence), names);
   if (request.writer !== undefined) writeStamp(writer, request.writer);
   if (learned.length > 0) writeLtsRecords(writer, learned);
   if (!request.keep) return;
-  writer.varint(cooked.stream).string(request.topic).string(publisher).u8(cooked.flags);
+  writer.varint(cooked.stream).string(request.topic);
+  names.write(writer, publisher).u8(cooked.flags);
   writer.varint(request.expiryUs).varint(request.expiryOffset).bytes(request.frame);
 }
 
 /** Of an append of a run, what stands before its stream. */
 export function beginRunAppend(
   writer: ByteWriter,
+  names: EntryNames,
   evidence: EvidenceItem | undefined,
   stamp: WriterStamp | undefined,
   learned: readonly LtsRecord[],
@@ -115,7 +118,7 @@ export function beginRunAppend(
       (stamp === undefined ? 0 : hasWriter) |
       (learned.length === 0 ? 0 : hasLearned),
   );
-  if (evidence !== undefined) writeEvidence(writer, evidence);
+  if (evidence !== undefined) writeEvidence(writer, evidence, names);
   if (stamp !== undefined) writeStamp(writer, stamp);
   if (learned.length > 0) writeLtsRecords(writer, learned);
 }
@@ -130,7 +133,7 @@ export function readAppend(reader: ByteReader, timeUs: number): AppendItem {
   if ((flags & hasBody) === 0) return { evidence, writer, learned, stream: 0, ttv: undefined };
   const stream = reader.varint();
   const topic = reader.string();
-  const publisher = reader.string();
+  const publisher = readPublisher(reader);
   const ttv: Ttv = {
     topic,
     timeUs,
@@ -199,7 +202,8 @@ function locateAppend(reader: ByteReader): Located | undefined {
   const topicFrom = reader.offset;
   reader.skip(topicBytes);
   const topicTo = reader.offset;
-  reader.skip(reader.varint() + 1);
+  skipPublisher(reader);
+  reader.skip(1);
   const originBytes = reader.offset - topicTo;
   if (reader.varint() !== 0 || reader.varint() !== 0) return undefined;
   const frameBytes = reader.varint();
@@ -224,7 +228,7 @@ function gatherRun(entry: Buffer, located: Located[], writer: WriterStamp | unde
     starts.push(frames.rawFrom(source, frameFrom, frameTo).length);
   }
   const origin = new ByteReader(entry, (located[0] as Located).topicTo);
-  const [publisher, flags] = [origin.string(), origin.u8()];
+  const [publisher, flags] = [readPublisher(origin), origin.u8()];
   return { topics, streams, publisher, flags, bytes: frames.finish(), starts, writer };
 }
 

@@ -5,7 +5,7 @@
 // claimed it in the log; what says nothing about the request is not decided.
 // Leaves quotas to the node that was asked (docs/decisions/101-room-of-a-majority.md).
 
-import type { ByteWriter, CodedError } from "../base/index.ts";
+import type { CodedError } from "../base/index.ts";
 import type { WriterStamp } from "./api.ts";
 import { runBytesMax } from "./cooked-run.ts";
 import { storeErrors } from "./errors.ts";
@@ -14,6 +14,7 @@ import type { LogReplica, ShardCall } from "./fronts.ts";
 import { writeHold } from "./holds.ts";
 import { appendBytesMax, logItemKind, namesBytesMax } from "./log-items.ts";
 import type { LogShard } from "./log-shard.ts";
+import type { Item } from "./machine.ts";
 import { type Decided, refusalOf, refusals, type ShardRequest } from "./verdict.ts";
 
 /** What was said of a request in the turn in which it was taken. */
@@ -197,8 +198,8 @@ export class LedLog implements LogReplica {
           break;
         case "claim":
           log.evidence.decideClaim(request.item);
-          this.#cook(logItemKind.claim, request.item.publisher, (to) =>
-            writeEvidence(to, request.item),
+          this.#cook(logItemKind.claim, request.item.publisher, (to, _, names) =>
+            writeEvidence(to, request.item, names),
           );
           break;
         case "release":
@@ -237,13 +238,8 @@ export class LedLog implements LogReplica {
     throw storeErrors.ownerFenced({ publisher });
   }
 
-  #cook(kind: number, name: string, encode: (writer: ByteWriter) => unknown): void {
-    const item = {
-      kind,
-      sizeBytes: namesBytesMax(name),
-      done: () => undefined,
-      encode: (writer: ByteWriter) => void encode(writer),
-    };
+  #cook(kind: number, name: string, encode: Item["encode"]): void {
+    const item = { kind, sizeBytes: namesBytesMax(name), done: () => undefined, encode };
     this.#log.shard.cook(this.#log.stamping.wrap(item));
   }
 }

@@ -229,7 +229,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
     const release: Item = {
       kind: logItemKind.release,
       sizeBytes,
-      encode: (writer) => writeEvidence(writer, item),
+      encode: (writer, _, names) => writeEvidence(writer, item, names),
       done: (error) => {
         const isLost = error !== undefined && reign === this.#reign;
         if (isLost) this.evidence.refuseReleased(item, error);

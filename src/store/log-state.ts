@@ -74,7 +74,10 @@ export function captureLog(
   const addHolds = holds.capture();
   const slabs = generations.capture(appliedUs);
   return {
-    prepare: () => slabs.prepare(),
+    prepare: async () => {
+      await slabs.prepare();
+      await evidence.prepare();
+    },
     addRows: (batch: KvBatch) => {
       addEvidence(batch);
       addWriters(batch);

@@ -3,8 +3,9 @@
 
 import { ByteReader, isCodedError, type Logger } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
+import { entryVersionMax } from "./entry-names.ts";
 import { logItemKind, readAppend, skipItem } from "./log-items.ts";
-import { entryKind, entryVersion } from "./machine.ts";
+import { entryKind } from "./machine.ts";
 import type { Ttv } from "./types.ts";
 
 /** What cannot be read is passed: the caller tells its readers what it misses. */
@@ -16,7 +17,7 @@ export async function visitLogged(
 ): Promise<void> {
   try {
     await log.read(shard, 0, ({ kind, version, payload }) => {
-      if (kind === entryKind.items && version <= entryVersion) visitEntry(payload, visit);
+      if (kind === entryKind.items && version <= entryVersionMax) visitEntry(payload, visit);
     });
   } catch (error) {
     if (!isCodedError(error, "LOG_RECORD_UNREADABLE")) throw error;

@@ -8,6 +8,7 @@ import type { ByteReader, ByteSource, ByteWriter, CodedError } from "../base/ind
 import type { KvEntry } from "../kv/index.ts";
 import type { CopySource } from "./copies/copy-source.ts";
 import type { StagedState } from "./copies/staged.ts";
+import type { EntryNames } from "./entry-names.ts";
 import type { CheckpointRows, ShardStore } from "./shard-store.ts";
 
 /** What is cooked into the open entry, and who is told of it. */
@@ -24,7 +25,7 @@ export interface Item {
   readonly count?: number;
   /** Where `applyCooked` takes it, no view of the entry is made: that may be written over then. */
   readonly hasOwnBytes?: boolean;
-  encode(writer: ByteWriter, timeUs: number): void;
+  encode(writer: ByteWriter, timeUs: number, names: EntryNames): void;
   /** Runs once when it was applied, or with the error that keeps it from ever being so. */
   done(error: CodedError | undefined): void;
 }
@@ -75,10 +76,9 @@ export interface CheckpointImage extends CheckpointRows {
 }
 
 /**
- * Kinds and version of log entries, frozen once shipped (docs/formats/entries.md). `none` is never
+ * Kinds of log entries, frozen once shipped (docs/formats/entries.md). `none` is never
  * stored: a place in a replicated log that has nothing for the shard.
  */
 export const entryKind = { none: 0, items: 1 } as const;
-export const entryVersion = 1;
 /** Items of one entry: what a lost one costs at most. */
 export const entryItemsMax = 1_000;

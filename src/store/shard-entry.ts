@@ -1,10 +1,12 @@
 // Entries of a shard on their way through its log, and who is told of their items.
 
 import { ByteWriter, type Counters, createCounters } from "../base/index.ts";
+import { EntryNames } from "./entry-names.ts";
 import type { Item } from "./machine.ts";
 
 export type OpenEntry = {
   readonly writer: ByteWriter;
+  readonly names: EntryNames;
   readonly items: Item[];
   /** Where each item ends in the entry. */
   readonly ends: number[];
@@ -12,6 +14,15 @@ export type OpenEntry = {
   count: number;
   lastUs: number;
 };
+
+export function beginEntry(
+  writer: ByteWriter,
+  timeUs: number,
+  options: { readonly mayRefer: boolean },
+): OpenEntry {
+  const names = new EntryNames(options);
+  return { writer: writer.u64(timeUs), names, items: [], ends: [], count: 0, lastUs: timeUs };
+}
 
 /** A proposed entry; those before `told` know of it. */
 export type WaitingEntry = {

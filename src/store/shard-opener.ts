@@ -309,7 +309,7 @@ export class ShardOpener {
     const holds = new HoldTable();
     await holds.load(store);
     const generations = await this.#openGenerations(dir, store, context, log);
-    return { writers, holds, generations, evidence: new EvidenceTable(store) };
+    return { writers, holds, generations, evidence: new EvidenceTable(store, this.#foldsNames) };
   }
 
   #openGenerations(
@@ -416,6 +416,11 @@ export class ShardOpener {
   }
 
   /** `member`: of a log shard, whose appends go by the settings of its group. */
+  readonly #foldsNames = (): boolean => {
+    const { shardLogs } = this.#parts;
+    return shardLogs === undefined || shardLogs.foldsNames?.() === true;
+  };
+
   #makeShard(dir: string, store: ShardStore, machine: ShardMachine, member?: Membership): Shard {
     const { clock, logger, phase, onFailure } = this.#parts;
     const { add, addMap } = this.#entries;
@@ -426,6 +431,7 @@ export class ShardOpener {
       machine,
       member,
       logger,
+      foldsNames: this.#foldsNames,
       endTurn: member ? createPacer(() => member.group.flush, clock, add) : addMap,
       phase,
       onFailure,

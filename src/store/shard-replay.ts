@@ -6,8 +6,9 @@
 // first one after. Nothing is decided here: items say what was decided when they were cooked.
 
 import { ByteReader } from "../base/index.ts";
+import { entryVersionMax } from "./entry-names.ts";
 import { storeErrors } from "./errors.ts";
-import { entryItemsMax, entryKind, entryVersion, type ShardMachine } from "./machine.ts";
+import { entryItemsMax, entryKind, type ShardMachine } from "./machine.ts";
 import type { ShardEntry, ShardLog } from "./shard-log.ts";
 import type { RecoveryPoint } from "./shard-store.ts";
 
@@ -108,7 +109,7 @@ export function applyRead(
 /** @throws STORE_FORMAT_NEWER. */
 export function checkVersion(entry: ShardEntry, shard: number): void {
   if (entry.kind === entryKind.none) return;
-  if (entry.kind === entryKind.items && entry.version <= entryVersion) return;
+  if (entry.kind === entryKind.items && entry.version <= entryVersionMax) return;
   throw storeErrors.formatNewer({
     what: `entry ${entry.index} of shard ${shard}`,
     version: entry.version,

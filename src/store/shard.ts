@@ -24,8 +24,9 @@ import type { CommitClock } from "./commit-clock.ts";
 import type { CopySource } from "./copies/copy-source.ts";
 import { checkpointOf, noCopy, type StagedState } from "./copies/staged.ts";
 import { storeErrors } from "./errors.ts";
-import { entryItemsMax, entryKind, entryVersion, type Item, type ShardMachine } from "./machine.ts";
+import { entryItemsMax, entryKind, type Item, type ShardMachine } from "./machine.ts";
 import {
+  beginEntry,
   EntryMemory,
   entryBytesMax,
   itemOverheadBytes,
@@ -50,6 +51,8 @@ export type ShardParts = {
   readonly time: CommitClock;
   readonly machine: ShardMachine;
   readonly logger: Logger;
+  /** Whether entries may refer to publishers (entry-names.ts). */
+  readonly foldsNames: () => boolean;
   /** Asks for a call of `flush`: at the end of this turn, unless its group lets it wait. */
   readonly endTurn: (shard: Shard) => void;
   readonly phase: (name: string) => void;
@@ -225,7 +228,7 @@ export class Shard {
     this.cookedUs = entry.lastUs;
     if (count > 1) time.through(entry.lastUs);
     try {
-      item.encode(writer, timeUs);
+      item.encode(writer, timeUs, entry.names);
     } catch (error) {
       // Half an item must not reach the log: no start would get past it.
       this.#applyFailed(error);
@@ -241,9 +244,8 @@ export class Shard {
   }
 
   #begin(first: Item): OpenEntry {
-    const timeUs = this.#parts.time.next();
-    const writer = this.#memory.writerFor(first).u64(timeUs);
-    this.#open = { writer, items: [], ends: [], count: 0, lastUs: timeUs };
+    const { time, foldsNames } = this.#parts;
+    this.#open = beginEntry(this.#memory.writerFor(first), time.next(), { mayRefer: foldsNames() });
     this.#parts.endTurn(this);
     return this.#open;
   }
@@ -260,7 +262,7 @@ export class Shard {
     const index = log.lastIndex + 1;
     this.#waiting.push({ index, payload, writer, items, ends, told: 0, isEarlyTold: false });
     this.counters.entriesProposed++;
-    log.propose(entryKind.items, entryVersion, payload);
+    log.propose(entryKind.items, entry.names.version, payload);
     // A log that had failed before says nothing more of what it is given.
     if (this.#failure !== undefined) this.#tellAll(this.#failure);
   }

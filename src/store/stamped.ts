@@ -3,7 +3,7 @@
 //
 // stamped: stamp | refusal varint | kind u8 (0: it does nothing) | body of that kind
 
-import { assert, type ByteReader, type ByteWriter } from "../base/index.ts";
+import { assert, type ByteReader } from "../base/index.ts";
 import type { WriterStamp } from "./api.ts";
 import { namesBytesMax } from "./log-items.ts";
 import type { Item } from "./machine.ts";
@@ -47,11 +47,11 @@ export class Stamping {
     return {
       kind: this.#kind,
       sizeBytes: (item?.sizeBytes ?? 0) + namesBytesMax(stamp.name),
-      encode: (writer: ByteWriter, timeUs: number) => {
+      encode: (writer, timeUs, names) => {
         at = timeUs;
         writeStamp(writer, stamp);
         writer.varint(refusal).u8(item?.kind ?? 0);
-        item?.encode(writer, timeUs);
+        item?.encode(writer, timeUs, names);
       },
       done: (error) => {
         item?.done(error);

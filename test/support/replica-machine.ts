@@ -197,7 +197,7 @@ export class ReplicaMachine {
     const { keep, copies } = this.#world;
     const logs = new RaftLogs(
       { node: this.node, voters, ...(keep && { keep }), ...(copies && { copies }) },
-      { clock, log, logger: this.logger },
+      { clock, log, logger: this.logger, foldsNames: () => true },
     );
     const transport = network.host(this.siteId);
     const { machineOf } = logs;

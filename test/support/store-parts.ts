@@ -9,6 +9,7 @@ import { firstCheckpoint, ShardStore } from "../../src/store/shard-store.ts";
 
 export type Capturing = {
   capture(): (batch: Parameters<Parameters<DurableKv["write"]>[0]>[0]) => void;
+  prepare?(): Promise<void>;
   finish(committed: boolean): void;
 };
 
@@ -38,6 +39,7 @@ export class KvBench {
   /** What a checkpoint does with a table of rows. */
   async save(store: ShardStore, table: Capturing, index = 1): Promise<void> {
     const addRows = table.capture();
+    if (table.prepare !== undefined) await this.run(table.prepare());
     await this.run(store.commit({ ...firstCheckpoint, index, timeUs: index }, { addRows }));
     table.finish(true);
   }

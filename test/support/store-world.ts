@@ -71,7 +71,8 @@ export type WorldCounts = typeof worldCountsZero &
 /** What speaks of damage in the log of events. */
 const damageEvent = /damage|mended|lost|unreadable|set_aside|quarantine|copy_missing|not_written/;
 
-const publisherNames = ["p0", "p1", "p2"];
+/** One is long: entries refer to it, and its evidence has a list. */
+const publisherNames = ["p0", "p1", "p2".padEnd(65, "-")];
 const topics = ["a/1/x", "a/2/x", "a/3/y", "b", "c/d/e/f", "$s/x"];
 /** Theirs is a database that comes and goes. */
 const movingTopics = ["m/1", "m/2", "m/3/x"];

@@ -21,9 +21,11 @@ export const versionOf = {
   bundles: 7,
   /** An in-flight record may refer to a retained message, in place of a copy. */
   retainedRefs: 8,
+  /** A long client id stands once in an entry, and once for all its evidence. */
+  foldedNames: 9,
 } as const;
 
-export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.retainedRefs };
+export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.foldedNames };
 
 /** What a node says when it is asked. */
 export type Spoken = Versions & {

@@ -322,6 +322,7 @@ test("everybody hears of a log that fails between two entries of one turn", () =
   const parts = {
     ...{ log, store: { checkpoint: firstCheckpoint }, machine: {}, logger: quiet },
     time: new CommitClock(new StoreTime(new SimClock(), quiet)),
+    foldsNames: () => true,
     ...{ endTurn: () => undefined, phase: () => undefined, onFailure: () => undefined },
   };
   const shard = new Shard(parts as unknown as ShardParts);

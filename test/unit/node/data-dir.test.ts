@@ -45,7 +45,7 @@ function machine(type = "ext4", holder?: number) {
 test("a new directory gets a format and an identity that stays", async () => {
   const { open } = machine();
   const first = await open();
-  expect(first).toMatchObject({ format: 5, isNew: true, path: "data" });
+  expect(first).toMatchObject({ format: 6, isNew: true, path: "data" });
   expect(first.siteId).toMatch(/^[0-9a-f]{32}$/);
   await first.close();
   const second = await open();
@@ -66,7 +66,7 @@ test("a first start that was cut off at any file does not make the directory for
     const { open, disk, clock } = machine();
     await clock.complete(disk.makeDir("data"));
     await clock.complete(replaceFile(disk, `data/${name}`, Buffer.from("half")));
-    expect(await open(), name).toMatchObject({ format: 5, isNew: true });
+    expect(await open(), name).toMatchObject({ format: 6, isNew: true });
   }
 });
 
@@ -179,11 +179,11 @@ test("a directory of a newer format is refused before anything is written", asyn
   const { open, disk, clock, codeOf, kv } = machine();
   const dir = await open();
   await dir.close();
-  const newer = formatStamp({ format: 6, siteId: dir.siteId });
+  const newer = formatStamp({ format: 7, siteId: dir.siteId });
   await clock.complete(replaceFile(disk, "data/FLAGSTONE", Buffer.from(newer)));
   const writes = disk.counters.writes;
   expect(await codeOf()).toContain(
-    "was written by a newer version (format 6, this one reads up to 5)",
+    "was written by a newer version (format 7, this one reads up to 6)",
   );
   expect(disk.counters.writes).toBe(writes);
   expect(kv.held.size).toBe(0);
@@ -286,11 +286,11 @@ test("an older format is raised before anything else is written, and keeps its i
       await clock.complete(replaceFile(disk, `data/${name}`, bytes));
     }
     const raised = await open();
-    expect(raised).toMatchObject({ format: 5, siteId, isNew: false });
+    expect(raised).toMatchObject({ format: 6, siteId, isNew: false });
     await raised.close();
     for (const name of ["FLAGSTONE", "FLAGSTONE.copy"]) {
       expect(parseStamp(disk.peek(`data/${name}`).toString("latin1"))).toEqual({
-        ...{ format: 5, siteId },
+        ...{ format: 6, siteId },
       });
     }
   }
@@ -332,6 +332,6 @@ describe("a replica of a cluster", () => {
     await init.close();
     disk.crash();
     const { format, siteId } = await open();
-    expect({ format, siteId }).toEqual({ format: 5, siteId: init.siteId });
+    expect({ format, siteId }).toEqual({ format: 6, siteId: init.siteId });
   });
 });

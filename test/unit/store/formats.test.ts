@@ -3,7 +3,13 @@ import { describe, expect, test } from "vitest";
 import { ByteReader, ByteWriter } from "../../../src/base/index.ts";
 import type { LtsRecord } from "../../../src/store/core/lts-trie.ts";
 import { flagsOf } from "../../../src/store/deliverable.ts";
-import { type EvidenceItem, EvidenceTable, writeEvidence } from "../../../src/store/evidence.ts";
+import { EntryNames } from "../../../src/store/entry-names.ts";
+import {
+  type EvidenceItem,
+  EvidenceTable,
+  readEvidence,
+  writeEvidence,
+} from "../../../src/store/evidence.ts";
 import { encodeHold } from "../../../src/store/holds.ts";
 import { encodeBlockKey } from "../../../src/store/layout/index-row.ts";
 import { decodeWindowPart } from "../../../src/store/layout/window.ts";
@@ -48,16 +54,31 @@ describe("docs/formats/entries.md", () => {
   const request = appendRequest("metrics", "a", { publisher: "p1", form: "v5", qos: 2, evidence });
 
   test("an append with its release is written as the example says, and read back", () => {
+    const names = new EntryNames({ mayRefer: true });
     const writer = new ByteWriter().u64(newYearUs).u8(logItemKind.append).varint(0);
-    writeAppend(writer, { request, flags: flagsOf(request), stream: 1, learned });
+    writeAppend(writer, { request, flags: flagsOf(request), stream: 1, learned }, names);
     writer.u8(logItemKind.release).varint(300);
-    writeEvidence(writer, { publisher: "p1", ...evidence });
+    writeEvidence(writer, { publisher: "p1", ...evidence }, names);
     const bytes = Buffer.from(writer.finish());
     expect(bytes.toString("hex")).toBe(examples("entries.md")[0]);
     const item = readAppend(new ByteReader(bytes, 10), newYearUs);
     expect(item.evidence).toEqual({ publisher: "p1", ...evidence });
-    expect(item.learned).toEqual(learned);
+    expect([item.learned, names.version]).toEqual([learned, 1]);
     expect(item.ttv).toMatchObject({ topic: "metrics", publisher: "p1", timeUs: newYearUs });
+  });
+
+  test("a long publisher is referred to as the example says", () => {
+    const item = { publisher: "p".repeat(65), ...evidence };
+    const names = new EntryNames({ mayRefer: true });
+    const writer = new ByteWriter().u64(newYearUs).u8(logItemKind.release).varint(0);
+    writeEvidence(writer, item, names);
+    const from = writer.length;
+    expect(names.version).toBe(1);
+    writeEvidence(writer.u8(logItemKind.release).varint(1), { ...item, packetId: 8 }, names);
+    expect(writer.finish().toString("hex", from)).toBe(examples("entries.md")[2]);
+    expect(names.version).toBe(2);
+    const reader = new ByteReader(writer.finish(), from + 2);
+    expect(readEvidence(reader)).toEqual({ ...item, packetId: 8 });
   });
 
   test("a store writes such entries into its log", async () => {
@@ -121,6 +142,19 @@ describe("docs/formats/shard-store.md", () => {
     await kv.save(store, table);
     const row = await kv.run(store.get(Buffer.from(evidenceHex!, "hex")));
     expect(row?.toString("hex")).toBe("01");
+  });
+
+  test("a list of packet ids is written as the example says", async () => {
+    const kv = new KvBench(1);
+    const store = await kv.openShardStore();
+    const table = new EvidenceTable(store);
+    const publisher = "p".repeat(65);
+    for (const packetId of [1, 2, 3, 4, 5, 6, 7, 300]) {
+      table.applyTaken({ publisher, ...evidence, packetId, routed: packetId === 7 });
+    }
+    await kv.save(store, table);
+    const key = Buffer.from(`65${"70".repeat(65)}000000000000000005ffffff`, "hex");
+    expect((await kv.run(store.get(key)))?.toString("hex")).toBe(examples("shard-store.md")[5]);
   });
 });
 
