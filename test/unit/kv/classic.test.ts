@@ -37,7 +37,7 @@ test("the pages that closed cursors have read do not pile up outside the heap", 
   await inFolder(async (path) => {
     const script = join(import.meta.dirname, "../../support/closes-cursors.mjs");
     const { stdout } = await promisify(execFile)(process.execPath, [script, path]);
-    expect(Number.parseInt(stdout, 10)).toBeLessThan(350e6);
+    expect(Number.parseInt(stdout, 10)).toBeLessThan(260e6);
   });
 }, 60_000);
 
