@@ -152,12 +152,13 @@ export type GroupKeys = {
 
 /** `name`: the whole shared filter. */
 export function groupKeys(name: string): GroupKeys {
-  const prefix = `${groupPrefix}${keyLevel(name)}/`;
+  const group = groupPrefix + keyLevel(name);
+  const prefix = `${group}/`;
   const outPrefix = `${prefix}out/`;
   return {
     prefix,
-    claim: `${groupPrefix}${keyLevel(name)}${groupClaimSuffix}`,
-    start: `${groupPrefix}${keyLevel(name)}${groupStartSuffix}`,
+    claim: group + groupClaimSuffix,
+    start: group + groupStartSuffix,
     cursor: `${prefix}cursor`,
     ids: `${prefix}ids`,
     outPrefix,

@@ -223,12 +223,13 @@ export class Lts {
     const words = filter.words;
     const dollar = words[0]?.startsWith("$") === true;
     const found: PlannedStream[] = [];
-    const emit = (node: LtsNode, pattern: readonly string[]): void => {
+    const pattern: string[] = [];
+    const emit = (node: LtsNode): void => {
       if (node.stream === 0) return;
       const structure = this.structureOf(node.stream);
-      found.push({ stream: node.stream, structure, residual: compressResidual(pattern) });
+      found.push({ stream: node.stream, structure, residual: compressResidual([...pattern]) });
     };
-    descend(this.#root(dollar), words, 0, [], emit);
+    descend(this.#root(dollar), 0, { words, pattern, emit });
     // An exact topic that has a stream of its own was never put into the catch-all.
     const rest = this.#catchAll(dollar);
     if (rest.stream > 0 && !(filter.exact && found.length > 0)) {
@@ -335,35 +336,32 @@ export class Lts {
   }
 }
 
-type Emit = (node: LtsNode, pattern: readonly string[]) => void;
+/** `pattern`: the filter's words at the varying levels above a node. One list for the whole walk. */
+type Walk = {
+  readonly words: readonly string[];
+  readonly pattern: string[];
+  readonly emit: (node: LtsNode) => void;
+};
 
-function descend(
-  node: LtsNode,
-  words: readonly string[],
-  level: number,
-  pattern: readonly string[],
-  emit: Emit,
-): void {
-  const word = words[level];
-  if (word === undefined) {
-    emit(node, pattern);
-  } else if (word === "#") {
-    descendAll(node, pattern, emit);
+/** Behind a "#" it stays at that level. */
+function descend(node: LtsNode, level: number, walk: Walk): void {
+  const word = walk.words[level];
+  const isRest = word === "#";
+  if (word === undefined || isRest) walk.emit(node);
+  if (word === undefined) return;
+  const next = isRest ? level : level + 1;
+  const { children, plus } = node;
+  if (children !== undefined && (isRest || word === "+")) {
+    for (const child of children.values()) descend(child, next, walk);
   } else {
     // A word with an exact edge never went under "+" (lts-trie.ts), so one of the two is enough.
-    const exact = node.children?.get(word);
-    const open = exact === undefined ? node.plus : undefined;
-    const all = word === "+" ? (node.children?.values() ?? []) : [];
-    for (const child of all) descend(child, words, level + 1, pattern, emit);
-    if (exact !== undefined) descend(exact, words, level + 1, pattern, emit);
-    if (open !== undefined) descend(open, words, level + 1, [...pattern, word], emit);
+    const exact = children?.get(word);
+    if (exact !== undefined) return descend(exact, next, walk);
   }
-}
-
-function descendAll(node: LtsNode, pattern: readonly string[], emit: Emit): void {
-  emit(node, pattern);
-  for (const child of node.children?.values() ?? []) descendAll(child, pattern, emit);
-  if (node.plus !== undefined) descendAll(node.plus, [...pattern, "+"], emit);
+  if (plus === undefined) return;
+  walk.pattern.push(isRest ? "+" : word);
+  descend(plus, next, walk);
+  walk.pattern.pop();
 }
 
 function sameRecord(a: LtsRecord, b: LtsRecord): boolean {
