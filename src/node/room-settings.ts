@@ -165,6 +165,7 @@ export function sessionSettings({ mqtt, sessions, cluster }: Settings): SessionS
     inflightMax: mqtt.inflightMax,
     inflightBytesMax: mqtt.inflightBytesMax,
     retainedCopyBytesMax: mqtt.retainedCopyBytesMax,
+    retainedCopyBytesPerS: mqtt.retainedCopyRateBytes,
     inflightTotalMax: mqtt.inflightTotalMax,
     subscriptionsMax: mqtt.subscriptionsMax,
     subscriptionBytesMax: mqtt.subscriptionBytesMax,

@@ -7,8 +7,9 @@
 import type { Ttv, TtvRef } from "../store/index.ts";
 import type { SessionContext } from "./context.ts";
 import type { CollectedChanges, InFlightTable } from "./core/in-flight.ts";
+import type { StoredInFlight } from "./core/in-flight-rows.ts";
 import { leavePool } from "./core/kept-message.ts";
-import { type InFlightSource, retainedSource } from "./core/records.ts";
+import { type InFlightSource, retainedRefOf, retainedSource } from "./core/records.ts";
 
 /** A copy of so much weighs about as much as a reference with its key: it is never spared. */
 const slightBytesMax = 256;
@@ -21,24 +22,64 @@ export function hasRoomForRetained({ store }: SessionContext, table: InFlightTab
   return table.retainedBytes < tightBytesMax || !store.room?.isStateTight;
 }
 
+function isCopied(context: SessionContext, { frame }: Ttv): boolean {
+  return frame.length <= context.settings.retainedCopyBytesMax || !context.retainedRefs();
+}
+
+/** What the record of a retained message would take of the rate of copies. */
+export function pacedBytesOf(context: SessionContext, message: Ttv): number {
+  return pacedBytes(
+    isCopied(context, message) ? { kind: "copy", message } : retainedSource(message),
+  );
+}
+
+/** The same of records that are written for the first time. */
+export function pacedBytesOfNew({ rows }: CollectedChanges): number {
+  let bytes = 0;
+  for (const { kind, puts } of rows) {
+    if (kind === "create" && puts[0] !== undefined) bytes += pacedBytes(puts[0].record.source);
+  }
+  return bytes;
+}
+
+function pacedBytes(source: InFlightSource): number {
+  if (source.kind === "log") return 0;
+  let bytes = retainedRefOf(source).topic.length;
+  if (source.kind === "copy")
+    bytes += source.message.frame.length + source.message.publisher.length;
+  return bytes > slightBytesMax ? bytes : 0;
+}
+
 /** Of a retained message that a durable session is sent. */
 export function sourceOfRetained(context: SessionContext, message: Ttv): InFlightSource {
-  const isLarge = message.frame.length > context.settings.retainedCopyBytesMax;
-  if (isLarge && context.retainedRefs()) return retainedSource(message);
+  if (!isCopied(context, message)) return retainedSource(message);
   // It stays for as long as its client does not answer.
   if (message.qos > 0) leavePool(message);
   return { kind: "copy", message };
 }
 
-/** Of records that are written now: the last room of quota or volume is not for copies. */
+/**
+ * Of records that are written now: the last room of quota or volume is not for copies, and what is
+ * released is never sent again.
+ */
 export function spareCopies(context: SessionContext, { rows }: CollectedChanges): void {
-  if (rows.length === 0 || !context.store.room?.isStateTight || !context.retainedRefs()) return;
+  if (rows.length === 0 || !context.retainedRefs()) return;
+  const isTight = context.store.room?.isStateTight === true;
   for (const { puts } of rows) {
     // A copy has a row to itself.
     const put = puts[0];
     if (put?.record.source.kind !== "copy" || put.record.sizeBytes <= slightBytesMax) continue;
+    if (!isTight && !put.record.released) continue;
     put.record = { ...put.record, source: retainedSource(put.record.source.message) };
-    context.counters.retainedCopiesSpared++;
+    if (!put.record.released) context.counters.retainedCopiesSpared++;
+  }
+}
+
+/** Of a session that is resumed: it holds its copies until they are acked, as a whole fleet may. */
+export function shareCopies({ retained }: SessionContext, stored: readonly StoredInFlight[]): void {
+  for (const { record } of stored) {
+    const { source, sizeBytes } = record;
+    if (source.kind === "copy" && sizeBytes > slightBytesMax) retained.shareFrame(source.message);
   }
 }
 

@@ -6,7 +6,7 @@
 import { isCodedError } from "../base/index.ts";
 import type { MapWrite, Positions } from "../store/index.ts";
 import type { ConnectRequest, SessionLink, Will } from "./api.ts";
-import { logRefsOf, reachRefs } from "./bodies.ts";
+import { logRefsOf, reachRefs, shareCopies } from "./bodies.ts";
 import type { SessionContext } from "./context.ts";
 import {
   type ClaimRecord,
@@ -114,6 +114,7 @@ export class Claiming {
   ): Promise<Resumed> {
     const { context, wills } = this.#parts;
     const { keys } = stored;
+    shareCopies(context, stored.inFlight);
     if (context.store.isShared) await this.#reachLogs(stored);
     await context.groups.resolve(request.clientId, stored.inFlight);
     const tail = context.store.tail();

@@ -14,6 +14,7 @@ import type { Groups } from "./groups/member.ts";
 import type { SessionTable } from "./inspect/table.ts";
 import type { LargeSessions } from "./large-sessions.ts";
 import type { RetainedStore } from "./retained.ts";
+import type { RetainedPace } from "./retained-pace.ts";
 import type { SessionCounters, SessionSettings } from "./settings.ts";
 
 export type SessionContext = {
@@ -34,6 +35,7 @@ export type SessionContext = {
   readonly inFlightTotal: InFlightTotal;
   readonly bodies: RecentBodies;
   readonly trimPlaces: TrimPlaces;
+  readonly retainedPace: RetainedPace;
   readonly largeSessions: LargeSessions;
   /** Whether in-flight records may share rows. */
   readonly bundles: () => boolean;

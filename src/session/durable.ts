@@ -22,7 +22,7 @@ import type {
   Subscription,
   Will,
 } from "./api.ts";
-import { spareCopies } from "./bodies.ts";
+import { pacedBytesOfNew, spareCopies } from "./bodies.ts";
 import type { Checkpointed, Checkpointer } from "./checkpointer.ts";
 import type { SessionContext } from "./context.ts";
 import { chooseDelivery } from "./core/choose.ts";
@@ -380,6 +380,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
 
   #writesOf(changed: ChangedState): MapWrite[] {
     spareCopies(this.#context, changed.changes);
+    this.#jobs.recorded(pacedBytesOfNew(changed.changes));
     return changeWrites(this.keys, changed);
   }
 
@@ -441,10 +442,10 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   }
 
   filters(): SubscriberFilter<Subscription>[] {
-    const own = this.#subscriptions
+    return this.#subscriptions
       .read()
-      .filter(({ subscription }) => sharedTopicFilter(subscription.filter) === undefined);
-    return own.map(readerOf);
+      .filter(({ subscription }) => sharedTopicFilter(subscription.filter) === undefined)
+      .map(readerOf);
   }
 
   filterAsked(record: SubscriptionRecord): void {
@@ -515,9 +516,8 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
       const { source } = entry;
       if (source.kind !== "log") {
         this.#dispatch.restoredRetained(entry, retainedRefOf(source));
-      } else if (source.group !== undefined) {
-        // Nothing of its own: the cursor of the group has passed it.
-      } else {
+      } else if (source.group === undefined) {
+        // That of a group is nothing of its own: the cursor of the group has passed it.
         this.#dispatch.restored(entry, source.ref);
       }
     }

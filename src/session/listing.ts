@@ -2,6 +2,7 @@
 // that is there from its begin to its end, and may have those that come or go meanwhile.
 
 import { isFullPage, type MapEntry, type MapShard, mapPageBytesMax } from "../store/index.ts";
+import { ReadLine } from "./retained-reads.ts";
 
 /** So few that the rows of a page are collected young, also while all shards are listed at once. */
 const pageBounds = { countMax: 250, bytesMax: mapPageBytesMax };
@@ -9,9 +10,40 @@ const pageBounds = { countMax: 250, bytesMax: mapPageBytesMax };
 const pageCountFirst = 4;
 const pageCountMax = 256;
 
-export async function listAll(shard: MapShard, prefix: string): Promise<MapEntry[]> {
+/** Holds the rows of a session with a full window of stored messages, but few copies. */
+const firstPageBounds = { ...pageBounds, bytesMax: 32 * 1024 };
+/** A window of copies, as read, decoded and sent again: four at a time in a shard. */
+const restBytes = 4 * mapPageBytesMax;
+
+const restLines = new WeakMap<MapShard, ReadLine<MapEntry[]>>();
+
+/** From now on `listSession` has a line in each of these. */
+export function lineUpListings(
+  shards: readonly MapShard[],
+  counters: { retainedReadsHeld: number },
+): void {
+  for (const shard of shards) restLines.set(shard, new ReadLine(counters));
+}
+
+/**
+ * As `listAll`, of the rows of one session. Those with many copies of retained messages are read a
+ * few at a time (docs/decisions/196-retained-pace.md); the others wait for nobody.
+ */
+export async function listSession(shard: MapShard, prefix: string): Promise<MapEntry[]> {
+  const first = await shard.list(prefix, firstPageBounds);
+  if (!isFullPage(first, firstPageBounds)) return first;
+  const run = () => listAll(shard, prefix, first.at(-1)?.key);
+  const rest = restLines.get(shard)?.add({ sizeBytes: restBytes, waiters: new Set(), run });
+  return [...first, ...(await (rest ?? run()))];
+}
+
+export async function listAll(
+  shard: MapShard,
+  prefix: string,
+  after?: string,
+): Promise<MapEntry[]> {
   const all: MapEntry[] = [];
-  let afterKey: string | undefined;
+  let afterKey = after;
   for (;;) {
     const from = afterKey === undefined ? {} : { afterKey };
     const page = await shard.list(prefix, { ...pageBounds, ...from });

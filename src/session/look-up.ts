@@ -11,6 +11,7 @@ import type { SessionContext } from "./context.ts";
 import type { DurableSession } from "./durable.ts";
 import { mayBeOwed } from "./inspect/entry.ts";
 import { gentleSlices } from "./inspect/turns.ts";
+import { lineUpListings } from "./listing.ts";
 import {
   readKnownSession,
   readSessionOf,
@@ -29,6 +30,7 @@ export class SessionLookUp {
   constructor(context: SessionContext) {
     this.#context = context;
     this.#survey = new ClaimSurvey(context);
+    lineUpListings(context.store.stateShards, context.counters);
   }
 
   /** Nothing has to be read to know that this client has no durable session. */

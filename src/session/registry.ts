@@ -145,7 +145,7 @@ export class SessionRegistry implements Sessions {
       settings,
       counters: this.counters,
       table: this.#table,
-      ...createTotals({ settings, clock, counters: this.counters }),
+      ...createTotals({ settings, clock, logger, counters: this.counters }),
       largeSessions: new LargeSessions(clock, this.counters, (id) => this.#filterCountOf(id)),
       bundles: () => nodes?.readsBundles() ?? true,
       retainedRefs: () => nodes?.readsRetainedRefs() ?? true,

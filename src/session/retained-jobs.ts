@@ -1,6 +1,6 @@
 // The retained messages owed to one session after its SUBSCRIBEs: a job per filter, read page by
 // page and sent one by one when the session gives it a slot. All matches are delivered, paced by
-// the window and the connection.
+// the window, the connection and the node (retained-pace.ts).
 //
 // For a durable session a job is state: its position is checkpointed with the in-flight records,
 // and a page is sent only once "may have been sent up to its last topic" is durable, so that after
@@ -14,6 +14,7 @@ import type { Positions, Ttv, TtvRef } from "../store/index.ts";
 import { filterTextMatches, hasWildcard, splitTopic } from "../topic/index.ts";
 import type { Subscription } from "./api.ts";
 import { type BarrierParts, reachLogs, reachStates, stateTail } from "./barriers.ts";
+import { pacedBytesOf } from "./bodies.ts";
 import type { SessionContext } from "./context.ts";
 import { isExpired } from "./core/choose.ts";
 import { type JobRecord, neverUs, type RetainedRef } from "./core/records.ts";
@@ -32,6 +33,7 @@ import {
   pageCountAfter,
   recordOf,
 } from "./retained-job.ts";
+import { createPacing, isWaiting, type Pacing } from "./retained-pace.ts";
 
 /** The session, as its jobs see it. */
 export interface JobHost {
@@ -76,6 +78,8 @@ export class RetainedJobs {
   #mayHaveUnknown = false;
   /** Of topics that were sent live, in all jobs. */
   #noteCount = 0;
+  /** From its first message on, for as long as it has jobs or something to settle. */
+  #pacing: Pacing | undefined;
   #stopped = false;
 
   constructor(context: SessionContext, host: JobHost) {
@@ -99,6 +103,8 @@ export class RetainedJobs {
 
   /** A message is at hand that may be sent, or was until its page was dropped. */
   get ready(): boolean {
+    // Live messages do not wait for the pace of these.
+    if (isWaiting(this.#pacing)) return false;
     const job = this.#current();
     return job?.state === "dropped" || (job?.pageBound === true && job.page.length > 0);
   }
@@ -283,6 +289,7 @@ export class RetainedJobs {
 
   /** Sends at most one message. False: nothing could be sent now. */
   sendOne(): boolean {
+    if (isWaiting(this.#pacing)) return false;
     for (;;) {
       const job = this.#current();
       if (job?.state === "dropped") this.#read(job);
@@ -291,13 +298,31 @@ export class RetainedJobs {
       if (entry === undefined) return false;
       const subscription = this.#subscriptionOf(job);
       const wanted = subscription !== undefined && !this.#isSkipped(job, entry, subscription);
-      if (wanted) {
-        const inDoubt = job.inheritedDoubt !== undefined;
-        if (this.#host.offerRetained(entry.message, subscription, inDoubt) === "wait") return false;
-      }
+      if (wanted && !this.#offer(job, entry.message, subscription)) return false;
       this.#passed(job, entry);
       if (wanted) return true;
     }
+  }
+
+  #offer(job: Job, message: Ttv, subscription: Subscription): boolean {
+    const { retainedPace } = this.#context;
+    const hasRecord = this.#host.durable && message.qos > 0 && subscription.qos > 0;
+    const recordBytes = hasRecord ? pacedBytesOf(this.#context, message) : 0;
+    const cost = { frameBytes: message.frame.length, recordBytes };
+    this.#pacing ??= createPacing(this.#host.pump.bind(this.#host));
+    const pacing = this.#pacing;
+    if (!retainedPace.admits(pacing, cost)) return false;
+    const inDoubt = job.inheritedDoubt !== undefined;
+    if (this.#host.offerRetained(message, subscription, inDoubt) === "wait") return false;
+    retainedPace.sent(pacing, cost);
+    return true;
+  }
+
+  /** A checkpoint writes so many bytes of new records that count for the pace. */
+  recorded(sizeBytes: number): void {
+    if (this.#pacing === undefined) return;
+    this.#context.retainedPace.settle(this.#pacing, sizeBytes);
+    if (this.isIdle) this.#pacing = undefined;
   }
 
   /** Reads the next page of the job whose turn it is. */
@@ -391,6 +416,7 @@ export class RetainedJobs {
 
   stop(): void {
     this.#stopped = true;
+    if (this.#pacing !== undefined) this.#context.retainedPace.stop(this.#pacing);
     for (const job of this.#jobs.values()) job.release?.();
   }
 
@@ -407,7 +433,11 @@ export class RetainedJobs {
     job.release?.();
     this.#wide?.delete(job);
     this.#noteCount -= job.sentLive.size;
-    return this.#jobs.delete(filter);
+    this.#jobs.delete(filter);
+    if (this.#pacing === undefined || !this.isIdle) return true;
+    this.#context.retainedPace.leave(this.#pacing);
+    if (this.#pacing.unsettledBytes === 0) this.#pacing = undefined;
+    return true;
   }
 
   #subscriptionOf({ filter }: Job): Subscription | undefined {

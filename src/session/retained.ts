@@ -146,6 +146,11 @@ export class RetainedStore implements Retained {
     largeNamesBytesMax,
     (_, key) => entryOverheadBytes + 2 * key.length,
   );
+  /** The same for the copies that sessions bring back, by commit time and topic. */
+  readonly #copies = createLru<WeakRef<Buffer>>(
+    largeNamesBytesMax,
+    (_, key) => entryOverheadBytes + 2 * key.length,
+  );
   /** By state shard: a page is of one revision of its filter. */
   readonly #revisions = new Map<number, RetainedRevisions>();
   readonly #branches = new Map<number, RetainedBranches>();
@@ -250,6 +255,14 @@ export class RetainedStore implements Retained {
       this.#onCorrupt(retainedPrefix + topic, error);
       return undefined;
     }
+  }
+
+  /** Gives a copy that was read from a record the frame that other sessions have of it. */
+  shareFrame(copy: Pick<Ttv, "topic" | "timeUs"> & { frame: Buffer }): void {
+    const name = `${copy.timeUs} ${copy.topic}`;
+    const known = this.#copies.get(name)?.deref();
+    if (known?.equals(copy.frame)) copy.frame = known;
+    else this.#copies.set(name, new WeakRef(copy.frame));
   }
 
   async page(

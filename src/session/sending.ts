@@ -15,6 +15,7 @@ import type { IdSource } from "./core/packet-ids.ts";
 import { eventOfResult } from "./core/plain-sender.ts";
 import { TrimPlaces } from "./core/trim-places.ts";
 import { UnackedCopies } from "./core/unacked-copies.ts";
+import { RetainedPace } from "./retained-pace.ts";
 
 export const quotaExceeded = 0x97;
 
@@ -32,7 +33,7 @@ export interface SendingHost {
 
 type Totals = Pick<
   SessionContext,
-  "memoryQueues" | "unackedCopies" | "inFlightTotal" | "bodies" | "trimPlaces"
+  "memoryQueues" | "unackedCopies" | "inFlightTotal" | "bodies" | "trimPlaces" | "retainedPace"
 >;
 
 /** The bounds of what all sessions of a node have under way, or waiting. */
@@ -40,13 +41,15 @@ export function createTotals({
   settings,
   clock,
   counters,
-}: Pick<SessionContext, "settings" | "clock" | "counters">): Totals {
+  logger,
+}: Pick<SessionContext, "settings" | "clock" | "counters" | "logger">): Totals {
   return {
     memoryQueues: new MemoryQueues(settings),
     unackedCopies: new UnackedCopies(settings, counters),
     inFlightTotal: new InFlightTotal(settings.inflightTotalMax, clock, counters),
     bodies: new RecentBodies(settings.recentBodyBytesMax, counters),
     trimPlaces: new TrimPlaces(settings.backlogMax, counters),
+    retainedPace: new RetainedPace({ settings, clock, counters, logger }),
   };
 }
 

@@ -50,6 +50,8 @@ export type SessionSettings = {
   readonly recentBodyBytesMax: number;
   /** Larger retained messages are not copied into in-flight records. */
   readonly retainedCopyBytesMax: number;
+  /** Of such copies, by all sessions together; beyond, retained messages wait. */
+  readonly retainedCopyBytesPerS: number;
   /** Retained messages read at a time for one session. */
   readonly retainedPageMax: number;
   /** Pages of retained messages kept for others who ask for the same. */
@@ -93,6 +95,8 @@ export const sessionSettingsDefault: SessionSettings = {
   putWaitMs: 15_000,
   recentBodyBytesMax: 64 * 1024 * 1024,
   retainedCopyBytesMax: 64 * 1024,
+  // The disk gets some seven times that, by log, tables and their compaction.
+  retainedCopyBytesPerS: 8 * 1024 * 1024,
   retainedPageMax: 100,
   retainedCacheBytesMax: 16 * 1024 * 1024,
   retainedHeldBytesMax: 64 * 1024 * 1024,
@@ -153,10 +157,14 @@ export function createSessionCounters() {
     retainedExpired: "retained messages deleted because their expiry had passed",
     retainedCopiesSpared:
       "records of retained messages in flight written without a copy: little room",
+    retainedCopiesWaited: "times that a retained message waited for retainedCopyRate",
+    retainedTurnsWaited:
+      "times that a retained message waited for a later turn, behind many others",
     retainedPutsHeld: "retained messages that waited for room on the way to their leader",
     retainedWaitsOver: "times that new retained messages waited 3 s for older ones, and no longer",
     retainedPagesDropped: "pages of retained messages let go while their sessions had no room",
-    retainedReadsHeld: "reads of retained messages that waited for others of their state shard",
+    retainedReadsHeld:
+      "reads of retained messages, or copies, that waited for others of their state shard",
     retainedShardsSkipped: "state shards whose retained messages a job passed over for damage",
     retainedFiltersFull: "times that a shard's kept pages were given up for too many filters",
     retainedShapesFull: "look-ups of filters whose pages any change of their branch gives up",

@@ -53,7 +53,7 @@ import {
   sendNumberOfKey,
   sessionKeys,
 } from "./keys.ts";
-import { eachEntry, listAll } from "./listing.ts";
+import { eachEntry, listAll, listSession } from "./listing.ts";
 import type { CollectedJobs } from "./retained-jobs.ts";
 import type { BuiltWrites, StateWrite, StateWriter } from "./state-writer.ts";
 
@@ -118,7 +118,7 @@ export async function readStoredSession(
 
 /** Its own, and those of its subscriptions. */
 export function listRows(shard: MapShard, keys: SessionKeys): Promise<[MapEntry[], MapEntry[]]> {
-  return Promise.all([listAll(shard, keys.prefix), listAll(shard, keys.subPrefix)]);
+  return Promise.all([listSession(shard, keys.prefix), listAll(shard, keys.subPrefix)]);
 }
 
 /**
@@ -151,7 +151,7 @@ export async function readKnownSession(
   const keys = sessionKeys(clientId);
   const own =
     known.bare === undefined
-      ? listAll(shard, keys.prefix)
+      ? listSession(shard, keys.prefix)
       : getAll(shard, [keys.claim, keys.cursor, keys.ids, ...known.bare.map((row) => keys[row])]);
   const subKeys = known.filters.map((filter) => keys.sub(filter)).sort();
   const subs =

@@ -64,6 +64,30 @@ test.each([
   expect(await sources()).toMatchObject([{ kind }]);
 });
 
+test("copies wait for the rate, and another node sends what was left", async () => {
+  const { clock, a, b, writer } = await start();
+  const topics = Array.from({ length: 16 }, (_, n) => `t/${n}`);
+  for (const topic of topics) {
+    await writer.ask(publishPacket(topic, "x".repeat(60_000), 1, { retain: true }), "puback");
+  }
+  const fleet: SimClient[] = [];
+  for (let n = 0; n < 30; n++) fleet.push(await SimClient.connect(a, `c${n}`));
+  for (const client of fleet) client.isMute = true;
+  for (const client of fleet) client.say(subscribePacket("t/#", 1));
+  await clock.advance(500);
+  const got = fleet.flatMap(({ received }) => received).filter(({ type }) => type === "publish");
+  // What is saved up, and half a second of the rate.
+  expect(got.length * 60_000).toBeGreaterThan(16 * 2 ** 20);
+  expect(got.length * 60_000).toBeLessThan(21 * 2 ** 20);
+  a.die("power");
+  await clock.advance(10_000);
+  for (const n of [0, 29]) {
+    const back = await SimClient.connect(b, `c${n}`);
+    await clock.advance(1_000);
+    expect(topics.filter((topic) => back.payloads(topic).length === 0)).toEqual([]);
+  }
+});
+
 test("a replica that is behind takes no body for gone", async () => {
   const { cluster, clock, b, reader, writer, sources } = await start();
   await reader.ask(subscribePacket("t", 1), "suback");

@@ -62,6 +62,8 @@ test.each(seeds)("seed %i: each topic ends with its newest value", async (seed) 
   const world = await World.start({
     settings: {
       retainedCopyBytesMax: 100,
+      // Those of 300 bytes are copied, and all but the first wait for that.
+      ...(seed % 3 === 0 && { retainedCopyBytesMax: 1000, retainedCopyBytesPerS: 150 }),
       recentBodyBytesMax: random.pick([1, 200_000]),
       retainedPageMax: 1 + random.below(4),
     },
@@ -96,7 +98,7 @@ test.each(seeds)("seed %i: each topic ends with its newest value", async (seed) 
   if (client.connected) await client.drop();
   await device.connect(100);
   client.drain();
-  for (let round = 0; round < 100; round++) {
+  for (let round = 0; round < 200; round++) {
     await world.advance(60);
     device.answer(100);
   }

@@ -44,7 +44,7 @@ export type InFlight = {
   expiryUs: number;
   /** Where its record may exist. */
   row: InFlightRow | undefined;
-  /** What the record says of `sent`: left behind on purpose, and made exact at an orderly end. */
+  /** What the record says of `sent`: inexact on purpose, and made exact at an orderly end. */
   storedSent: boolean;
   /** Its record is durable: QoS 2 may be sent. */
   bound: boolean;
@@ -74,6 +74,8 @@ export type InFlightRow = {
 type Sending = Pick<InFlight, "packetId" | "qos"> & { readonly durable: boolean };
 
 type Put = { readonly sendNumber: number; record: InFlightRecord; readonly entry: InFlight };
+
+type RecordOf = (entry: InFlight) => InFlightRecord;
 
 export type RowChange = {
   readonly row: InFlightRow;
@@ -241,6 +243,10 @@ export class InFlightTable {
   }
 
   collect(): CollectedChanges {
+    return this.#collect(recordAheadOf);
+  }
+
+  #collect(record: RecordOf): CollectedChanges {
     const deletes = this.#deletes;
     this.#deletes = [];
     const rows: InFlightRow[] = [];
@@ -254,7 +260,7 @@ export class InFlightTable {
     this.#dirtyCount = 0;
     for (const { row } of deletes) countChange(row as InFlightRow, rows);
     const changed: RowChange[] = [];
-    for (const row of rows) changed.push(collectRow(row));
+    for (const row of rows) changed.push(collectRow(row, record));
     return { rows: changed, deletes };
   }
 
@@ -282,7 +288,7 @@ export class InFlightTable {
     for (const entry of this.#byId.values()) {
       if (recordOf(entry).sent !== entry.storedSent) this.changed(entry);
     }
-    return this.collect();
+    return this.#collect(recordOf);
   }
 
   failed(changes: CollectedChanges): void {
@@ -316,14 +322,14 @@ function countChange(row: InFlightRow, rows: InFlightRow[]): void {
   if (row.changedCount++ === 0) rows.push(row);
 }
 
-function collectRow(row: InFlightRow): RowChange {
+function collectRow(row: InFlightRow, toRecord: RecordOf): RowChange {
   const { isNew, changedCount } = row;
   row.isNew = false;
   row.changedCount = 0;
   const puts: Put[] = [];
   for (const entry of row.entries) {
     if (!needsRecord(entry)) continue;
-    const record = recordOf(entry);
+    const record = toRecord(entry);
     entry.storedSent = record.sent;
     puts.push({ sendNumber: entry.sendNumber, record, entry });
   }
@@ -338,6 +344,12 @@ export function recordOf(entry: InFlight): InFlightRecord {
   const sent = entry.dup || entry.stage !== "waiting";
   const released = entry.stage === "released";
   return { packetId, qos, retain, sent, released, sizeBytes, identifiers, source };
+}
+
+/** A copy is about to be sent: an orderly end then need not write it again for that flag. */
+function recordAheadOf(entry: InFlight): InFlightRecord {
+  const record = recordOf(entry);
+  return entry.source.kind === "copy" ? { ...record, sent: true } : record;
 }
 
 /** The entries as they stand at resume. Without an orderly end everything may have been sent. */

@@ -35,6 +35,7 @@ import {
   entryBytes,
   isFullPage,
   lendMapValue,
+  mapPageBytesMax,
   type Row,
   type Version,
   versionBytes,
@@ -53,6 +54,8 @@ const gatherBytesMax = 2 * 1024 * 1024;
 /** Replay waits above this many unwritten keys. */
 const overlayKeysMax = 65_536;
 const listPageCount = 512;
+/** Rows of the first trip for a small page: all of a session that has nothing in flight. */
+const smallTripCount = 6;
 
 /** A read of the disk; overtaken when the key was set since it began. */
 type Load = { version: Promise<Version>; overtaken: boolean };
@@ -160,9 +163,15 @@ export class MapSlab {
     const cursor = await this.#kv.cursor({ ...range, keys: "text" });
     const entries: MapEntry[] = [];
     const add = fillerOf(entries, options);
+    // A trip brings up to a MiB, however little is wanted.
+    const isSmall = (options.bytesMax ?? mapPageBytesMax) < mapPageBytesMax;
     try {
-      while (entries.length < countMax) {
-        const page = await cursor.next(Math.min(listPageCount, countMax - entries.length));
+      for (
+        let count = isSmall ? smallTripCount : listPageCount;
+        entries.length < countMax;
+        count *= 8
+      ) {
+        const page = await cursor.next(Math.min(count, listPageCount, countMax - entries.length));
         if (page.length === 0) break;
         for (const [key, value] of page) if (!add(decodeMapKey(key), value)) return entries;
       }

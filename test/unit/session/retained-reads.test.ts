@@ -11,8 +11,8 @@ const filters = Array.from({ length: 128 }, (_, n) => {
   return `a/${levels.join("/")}/#`;
 });
 
-async function start() {
-  const world = await World.start({ settings: { retainedHeldBytesMax: 1 } });
+async function start(retainedHeldBytesMax = 1) {
+  const world = await World.start({ settings: { retainedHeldBytesMax } });
   const retain = (to: string, text: string) => world.publish("p", to, text, { retain: true });
   await retain(topic, "m".repeat(1024 * 1024));
   const frames: Buffer[] = [];
@@ -40,7 +40,8 @@ async function start() {
 }
 
 test("few large pages are read at a time, and none for those who have gone", async () => {
-  const { world, reader, frames, match, hang } = await start();
+  // They are held until their turns.
+  const { world, reader, frames, match, hang } = await start(64 * 1024 * 1024);
   const goOn = hang();
   const all = [];
   for (const filter of filters.slice(0, 40)) all.push(await reader(filter));

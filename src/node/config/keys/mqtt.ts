@@ -53,6 +53,14 @@ export const mqtt = group("The MQTT front end and its sessions.", {
     max: gib,
     zero: "no_limit",
   }),
+  retainedCopyRate: size({
+    doc: "Bytes a second of such copies that all sessions of a node may have written. Beyond it their retained messages wait.",
+    reload: "restart",
+    fallback: "8MiB",
+    min: 64 * 1024,
+    max: 16 * gib,
+    zero: "no_limit",
+  }),
   inflightTotalMax: count({
     doc: "Unacknowledged messages of all durable sessions, beyond 32 each. Half is for those who ack.",
     reload: "restart",
