@@ -184,6 +184,10 @@ export class ShardCursor {
     this.#heads.clear();
   }
 
+  get streamCount(): number {
+    return this.#byStream.size;
+  }
+
   /** It is not asked any more. */
   close(): void {
     if (this.#closed) return;

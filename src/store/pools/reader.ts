@@ -32,6 +32,17 @@ export function letGo(reader: Reader): void {
   reader.cursor = undefined;
 }
 
+/** Gives how many streams their cursors keep; undefined where none has a cursor. */
+export function relaxAll(readers: readonly Reader[]): number | undefined {
+  let streamCount: number | undefined;
+  for (const { cursor } of readers) {
+    if (cursor === undefined) continue;
+    cursor.relax();
+    streamCount = (streamCount ?? 0) + (cursor.streamCount ?? 0);
+  }
+  return streamCount;
+}
+
 /** A use has come or gone. A new cursor costs a plan for every filter and a read for every stream. */
 export function useChanged(reader: Reader, use: FilterUse): void {
   if (reader.cursor?.ignores?.(use) !== true) letGo(reader);

@@ -54,6 +54,8 @@ export type CursorItem = { readonly ttv: DeliverableTtv; readonly matches: reado
 /** What a reader that is behind goes through: see `ShardCursor`. */
 export interface ReaderCursor {
   readonly untilUs: number;
+  /** Those that it keeps a place in, until it is shed. */
+  readonly streamCount?: number;
   /** `later`: its reader is woken when there is more to say. */
   peek(): CursorItem | "end" | "later" | Promise<void>;
   /** Of times up to `limitUs`, which that of `peek` is not above. */

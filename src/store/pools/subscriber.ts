@@ -26,7 +26,7 @@ import type { StoreIdentity } from "../identity.ts";
 import { ShardCursor } from "./cursor.ts";
 import { FilterUse, type UseOwner, type UseTable } from "./filter-use.ts";
 import type { ReadAhead } from "./read-ahead.ts";
-import { createReader, letGo, type Reader, useChanged } from "./reader.ts";
+import { createReader, letGo, type Reader, relaxAll, useChanged } from "./reader.ts";
 import type { Resting, Rests } from "./rests.ts";
 import { limitBy, type RouteOrder } from "./route-order.ts";
 import type { CursorItem, ReaderCursor, ShardSource } from "./source.ts";
@@ -541,8 +541,8 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
   }
 
   #relax(): void {
-    for (const reader of this.#readers) reader.cursor?.relax();
-    if (this.#readers.some(({ cursor }) => cursor !== undefined)) this.#parts.rests.begin(this);
+    const streamCount = relaxAll(this.#readers);
+    if (streamCount !== undefined) this.#parts.rests.begin(this, streamCount);
   }
 
   #isAtTail(reader: Reader): boolean {

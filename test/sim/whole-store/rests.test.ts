@@ -1,9 +1,9 @@
 // Readers without room let go of their blocks (docs/decisions/152-stalled-readers.md).
 
-import { expect, test } from "vitest";
-import { SeededRandom } from "../../../src/base/index.ts";
+import { expect, test, vi } from "vitest";
+import { SeededRandom, SimClock } from "../../../src/base/index.ts";
 import type { TtvRun } from "../../../src/store/index.ts";
-import { lookMs, stalledLooks } from "../../../src/store/pools/rests.ts";
+import { lookMs, Rests, stalledLooks } from "../../../src/store/pools/rests.ts";
 import { amount } from "../../support/amount.ts";
 import { collectGarbage } from "../../support/heap-size.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
@@ -85,4 +85,28 @@ test("readers that let go at any place get each TTV once, in order", async () =>
     expect(some.values.map(Number), `seed ${seed}`).toEqual(wanted);
     expect(store.counters.cursorsShed).toBeGreaterThan(5);
   }
+});
+
+test("beyond a total of streams those who have rested longest let go at once", () => {
+  const rests = new Rests(new SimClock(), 100);
+  const shed: number[] = [];
+  const all = [0, 1, 2, 3].map((n) => ({ shed: () => void shed.push(n) }));
+  for (const n of [0, 1, 2, 0]) rests.begin(all[n]!, 30);
+  rests.end(all[2]!);
+  rests.begin(all[2]!, 40);
+  expect(shed).toEqual([]);
+  rests.begin(all[3]!, 20);
+  expect(shed).toEqual([1]);
+  rests.begin(all[1]!, 500);
+  expect(shed).toEqual([1, 0, 2, 3]);
+});
+
+test("a reader rests with the streams of its cursors", async () => {
+  const { m, store, send } = await start(1);
+  for (let n = 0; n < 7; n++) await send(`s${n}`);
+  const begin = vi.spyOn(Rests.prototype, "begin");
+  const reader = new Reader(store, ["#"], new Map(), { room: 0 });
+  await m.clock.advance(lookMs / 2);
+  expect(begin).toHaveBeenLastCalledWith(reader.subscriber, 7);
+  begin.mockRestore();
 });
