@@ -11,8 +11,7 @@
 // comes back at once: pages are kept under a byte budget until something that their filter matches
 // is put or cleared in their shard, by whichever node (retained-revisions.ts). A shard that has
 // nothing in the branch of a filter is not read (retained-branches.ts). Reads wait in three lines a
-// shard: for small rows, for large ones, and for searches that have passed much and found little
-// (retained-reads.ts, docs/decisions/198-searches.md).
+// shard (retained-reads.ts): small rows, large ones, and searches that find little (decision 198).
 
 import {
   assertPresent,

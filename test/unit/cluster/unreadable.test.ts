@@ -1,6 +1,7 @@
 // A committed entry that this release cannot read: a replica stops before it, and guesses nothing.
 
 import { expect, test, vi } from "vitest";
+import { entryVersionMax } from "../../../src/store/entry-names.ts";
 import { ReplicaThree } from "../../support/replica-three.ts";
 import { append, appendRequest } from "../../support/store-calls.ts";
 
@@ -16,7 +17,7 @@ test.each([
   [
     "an entry of a later version",
     "STORE_FORMAT_NEWER",
-    ({ version, data }: Command) => ({ version: version + 1, data }),
+    ({ data }: Command) => ({ version: entryVersionMax + 1, data }),
   ],
   [
     "a command of an unknown kind",

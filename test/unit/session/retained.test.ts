@@ -457,8 +457,9 @@ test("pages of filters that nothing matches count against the cache with the len
     counters: createSessionCounters(),
     owns: async () => true,
   });
-  // A shard without any is not read.
-  store.state("t").write([{ key: "retained/t", value: Buffer.alloc(1) }], [], () => undefined);
+  // A shard without any that is so deep is not read.
+  const key = `retained${"/t".repeat(10)}`;
+  store.state("t").write([{ key, value: Buffer.alloc(1) }], [], () => undefined);
   await clock.advance(100);
   const readAll = async (level: string): Promise<void> => {
     for (let n = 0; n < 5000; n++) {
