@@ -1,8 +1,8 @@
 // What closed iterators of classic-level 3.0.0 leave behind (docs/decisions/198-searches.md).
 //
-// Each keeps a native copy of its last page until a full collection takes its handle. V8 does not know
-// of that memory, so a small heap sees no reason for one while gigabytes pile up. A ballast of the same
-// size, which is never written and is let go with the iterator, gives it the reason.
+// Each keeps a native copy of its last page until a full collection takes its handle. V8 does not
+// know of that memory, so a small heap sees no reason for one while gigabytes pile up. A ballast of
+// the same size, which is never written and is let go with the iterator, gives it the reason.
 
 import type { KvEntry, KvTextKey } from "./kv.ts";
 
@@ -21,7 +21,10 @@ export function keptBytesOf(page: readonly KvEntry<KvTextKey>[]): number {
   return bytes;
 }
 
-export function closeIterator(iterator: { close(): Promise<void> }, keptBytes: number) {
+export function closeIterator(
+  iterator: { close(): Promise<void> },
+  keptBytes: number,
+): Promise<void> {
   unweighedBytes += keptBytes;
   if (unweighedBytes >= ballastBytesMin) {
     ballasts.set(iterator, Buffer.allocUnsafeSlow(unweighedBytes));

@@ -498,7 +498,8 @@ class ClassicCursor implements KvCursor<KvTextKey> {
     const closed = left === this.#iterator ? undefined : closeIterator(left, this.#keptBytes);
     const both = Promise.all([this.#iterator.nextv(countMax), closed]);
     const [page] = await guarded(this.#store.path, both);
-    this.#keptBytes = keptBytesOf(page);
+    // One that had reached its end has not read again.
+    if (page.length > 0 || closed !== undefined) this.#keptBytes = keptBytesOf(page);
     return page;
   }
 

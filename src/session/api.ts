@@ -355,7 +355,10 @@ export interface Retained {
     done: (error: CodedError | undefined) => void,
   ): void;
   get(topic: string): Promise<Ttv | undefined>;
-  /** Pages through matching retained messages, expired ones left out. */
+  /**
+   * Pages through matching retained messages, expired ones left out. A page may be empty before the
+   * end, and `next` may then name a topic that does not match.
+   */
   page(
     filter: string,
     after: string | undefined,

@@ -26,8 +26,8 @@ export function lineUpListings(
 }
 
 /**
- * As `listAll`, of the rows of one session. Those with many copies of retained messages are read a
- * few at a time (docs/decisions/196-retained-pace.md); the others wait for nobody.
+ * As `listAll`, of the rows of one session. Those with more than a small page, as of copies of
+ * retained messages, are read a few at a time (docs/decisions/196-retained-pace.md).
  */
 export async function listSession(shard: MapShard, prefix: string): Promise<MapEntry[]> {
   const first = await shard.list(prefix, firstPageBounds);

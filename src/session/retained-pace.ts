@@ -1,8 +1,8 @@
-// The pace at which a node sends retained messages (docs/decisions/196-retained-pace.md). A few bytes
-// of SUBSCRIBE ask for a window of them, and a fleet does so at once.
+// The pace at which a node sends retained messages (docs/decisions/196-retained-pace.md). A few
+// bytes of SUBSCRIBE ask for a window of them, and a fleet does so at once.
 //
-// Keeps: all of them share the turns of the event loop; those that in-flight records may have to copy
-// share a rate too. What has to wait stays with its job: nothing is given up here.
+// Keeps: all of them share the turns of the event loop; those that in-flight records may have to
+// copy share a rate too. What has to wait stays with its job: nothing is given up here.
 
 import { type Clock, type Logger, PlannedTask } from "../base/index.ts";
 import { type Account, Budget, createAccount } from "./core/budget.ts";

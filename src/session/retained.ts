@@ -84,7 +84,8 @@ type Asked = {
   readonly filter: string;
   readonly after: string | undefined;
   readonly countMax: number;
-  readonly isSearch: boolean;
+  /** `search`: a session whose last page was cut. Operators and programs wait for no search. */
+  readonly by: "session" | "search" | "program";
 };
 
 type Put = MapWrite & { sharesEntry: boolean };
@@ -96,8 +97,8 @@ const entryOverheadBytes = 250;
 /** What a page takes beside its entries and its name, as measured. */
 const pageOverheadBytes = 350;
 
-/** What a read may pass in vain: about what a full page costs, and in the line of searches. */
-const vainRowsMax = { usual: 256, search: 8192 };
+/** What a read may pass in vain: at first about what a full page costs. */
+const vainRowsMax = { session: 256, search: 8192, program: 8192 };
 /** Under way in a shard. With more, acks would wait for the event loop and its threads. */
 const searchesMax = 2;
 
@@ -305,8 +306,8 @@ export class RetainedStore implements Retained {
     if (shard === undefined) return Promise.resolve({ entries: [], next: undefined });
     // A page is of the shard that its position names: who fails to read it passes that one.
     if (first > index) return Promise.resolve({ entries: [], next: `${first}` });
-    const isSearch = asker?.isSearching === true;
-    return this.#readShared(shard, { filter, after, countMax, isSearch }, asker);
+    const by = asker === undefined ? "program" : asker.isSearching ? "search" : "session";
+    return this.#readShared(shard, { filter, after, countMax, by }, asker);
   }
 
   /** False only where nothing that matches is retained, or on its way there from any node. */
@@ -321,14 +322,14 @@ export class RetainedStore implements Retained {
   }
 
   /** Where a read waits, and what it may bring. */
-  #placeOf(shard: MapShard, { filter, countMax, isSearch }: Asked) {
+  #placeOf(shard: MapShard, { filter, countMax, by }: Asked) {
     const lines = assertPresent(this.#lines.get(shard.number), "a state shard has lines");
     const branches = assertPresent(this.#branches.get(shard.number), "a state shard is watched");
     const rowBytes = branches.rowBytesMax(filter);
     const knownBytes = Math.min(countMax * rowBytes, mapPageBytesMax + rowBytes);
     const sizeBytes = branches.isListed ? knownBytes : Math.max(knownBytes, mapPageBytesMax);
     const isLarge = rowBytes > smallRowBytesMax;
-    if (isSearch) {
+    if (by === "search") {
       const shareBytes = Math.max(sizeBytes, lineBytesMax / searchesMax);
       return { line: lines.search, sizeBytes: shareBytes, isLarge };
     }
@@ -362,12 +363,11 @@ export class RetainedStore implements Retained {
   }
 
   async #readShard(shard: MapShard, asked: Asked): Promise<RetainedPage> {
-    const { filter, after, countMax, isSearch } = asked;
+    const { filter, after, countMax, by } = asked;
     const shards = this.#store.stateShards;
     const { index, topic } = parsePosition(after);
     const afterKey = topic === undefined ? {} : { afterKey: retainedPrefix + topic };
-    const vain = isSearch ? vainRowsMax.search : vainRowsMax.usual;
-    const page = { countMax, bytesMax: mapPageBytesMax, vainRowsMax: vain, ...afterKey };
+    const page = { countMax, bytesMax: mapPageBytesMax, vainRowsMax: vainRowsMax[by], ...afterKey };
     const found = await shard.match(retainedPrefix, filter, page);
     const entries = this.#live(shard, found.entries, index);
     if (found.nextAfterKey !== undefined) {
@@ -390,7 +390,7 @@ export class RetainedStore implements Retained {
     const shard = this.#store.state(topic);
     if (after !== undefined || !this.#mayHave(shard, topic))
       return Promise.resolve({ entries: [], next: undefined });
-    const asked = { filter: topic, after, countMax: 1, isSearch: false };
+    const asked: Asked = { filter: topic, after, countMax: 1, by: "session" };
     const { line, sizeBytes, isLarge } = this.#placeOf(shard, asked);
     if (isLarge) return this.#readShared(shard, asked, asker);
     // Not kept: a fleet with a topic each would push out all other pages.

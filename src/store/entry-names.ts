@@ -1,7 +1,8 @@
 // Publishers in a log entry (docs/formats/entries.md): a long one is spelled out once, and referred
 // to by its offset from then on.
 //
-// An entry stands for itself: nothing refers to another one. One without references is of version 1.
+// An entry stands for itself: nothing refers to another one. One without references is of version
+// 1.
 
 import { ByteReader, type ByteWriter } from "../base/index.ts";
 

@@ -31,7 +31,9 @@ type Changes = { readonly deletes: Set<number>; readonly puts: SerialMap<Mark> }
 /** By the name of their owner. */
 type DirtyRows = Map<string, Changes>;
 
-/** What a checkpoint writes for the ids of an owner: its list, if any is left, in place of these. */
+/**
+ * What a checkpoint writes for the ids of an owner: its list, if any is left, in place of these.
+ */
 type Listed = { readonly list: Buffer | undefined; readonly singles: readonly number[] };
 
 /** Values of rows. */
@@ -222,7 +224,9 @@ export class EvidenceRows {
     }
   }
 
-  /** A list that is there is kept up, whoever wrote it: this replica may be a copy of a later one. */
+  /**
+   * A list that is there is kept up, whoever wrote it: this replica may be a copy of a later one.
+   */
   async #makeList(name: string, changes: Changes): Promise<void> {
     const begins = countIds(changes) >= listedChangesMin && this.#foldsNames();
     if (!begins && !this.#isNoted(name + listSuffix)) return;

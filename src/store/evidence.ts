@@ -115,7 +115,7 @@ export class EvidenceTable {
   readonly #releases = new OnTheWay<Waiter[]>();
 
   /** `foldsNames`: whether ids of a long name may share a row. */
-  constructor(store: ShardStore, foldsNames: () => boolean = () => true) {
+  constructor(store: ShardStore, foldsNames: () => boolean) {
     this.#rows = new EvidenceRows(store, foldsNames);
   }
 

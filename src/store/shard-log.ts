@@ -64,7 +64,9 @@ export interface ShardLogs {
   open(shard: number): ShardLog;
   /** This node is not the one voter of its cluster: others may hold what a replica here loses. */
   readonly hasOthers?: boolean;
-  /** All replicas read entries and evidence that name a long publisher once. Absent: they do not. */
+  /**
+   * All replicas read entries and evidence that name a long publisher once. Absent: they do not.
+   */
   foldsNames?(): boolean;
   /** While the replica here waits for room to apply an entry, it is no leader for the shard. */
   noteWaiting?(shard: number, isWaiting: boolean): void;

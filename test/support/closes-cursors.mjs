@@ -13,9 +13,9 @@ const beforeBytes = process.memoryUsage.rss();
 let peakBytes = beforeBytes;
 for (let n = 0; n < 1000; n++) {
   const cursor = kv.cursor({});
-  await cursor.next(256);
+  while ((await cursor.next(256)).length > 0);
   cursor.seek(Buffer.from([0]));
-  await cursor.next(256);
+  while ((await cursor.next(256)).length > 0);
   await cursor.close();
   peakBytes = Math.max(peakBytes, process.memoryUsage.rss());
 }

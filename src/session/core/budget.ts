@@ -1,9 +1,9 @@
 // Bytes that all sessions of a node draw on, and the lines of those who find none left
 // (docs/decisions/196-retained-pace.md).
 //
-// Keeps: one message passes whatever its size, and the debt is paid before the next. Sizes of one class
-// wait in order; classes that wait get the same bytes. Who is called has paid, and keeps that until it
-// can send. When bytes come back is the owner's business.
+// Keeps: one message passes whatever its size, and the debt is paid before the next. Sizes of one
+// class wait in order; classes that wait get the same bytes. Who is called has paid, and keeps that
+// until it can send. When bytes come back is the owner's business.
 
 /** Of each class but the last. */
 const classBytesMax = [1024, 4096, 16_384, 65_536];

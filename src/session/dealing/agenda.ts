@@ -1,5 +1,5 @@
-// Which shared groups a node of a cluster has to look at, and the changes of them that are under way
-// (decision 197). A group that nothing has stirred costs nothing here.
+// Which shared groups a node of a cluster has to look at, and the changes of them that are under
+// way (decision 197). A group that nothing has stirred costs nothing here.
 //
 // Keeps
 // - A group that is stirred is looked at in the next pass, and in each further one until it rests.

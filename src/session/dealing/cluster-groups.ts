@@ -41,7 +41,9 @@ const roundMs = 5_000;
 const storeWaitMs = 15_000;
 /** For a round that only a fault holds up: a node that is cut off must go on without it. */
 const roundWaitMs = 2_000;
-/** Dealers that a pass looks at in turn, stirred or not: nothing tells that a backlog has expired. */
+/**
+ * Dealers that a pass looks at in turn, stirred or not: nothing tells that a backlog has expired.
+ */
 const sweptMax = 64;
 
 export class ClusterGroups implements NodeGroups {

@@ -68,7 +68,7 @@ const packStep = 1_000;
 const roundsMax = 32;
 /** Bytes after which what is copied is synced and noted. */
 const noteBytes = 16 * 1024 * 1024;
-/** Rows of a checkpoint that are the same on all replicas. */
+/** Rows of a checkpoint that say the same on all replicas. */
 const sharedPrefixes: readonly number[] = [
   rowPrefix.nextGeneration,
   rowPrefix.dropped,

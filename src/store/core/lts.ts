@@ -140,8 +140,8 @@ export class Lts {
   }
 
   /**
-   * The place of a topic that was placed before, or would be without learning. Where few topics come
-   * again, most get a new one each time, of which nothing is kept.
+   * The place of a topic that was placed before, or would be without learning. Where few topics
+   * come again, most get a new one each time, of which nothing is kept.
    */
   lookup(topic: string): Place | undefined {
     const asks = this.#hits.asks();
@@ -336,7 +336,9 @@ export class Lts {
   }
 }
 
-/** `pattern`: the filter's words at the varying levels above a node. One list for the whole walk. */
+/**
+ * `pattern`: the filter's words at the varying levels above a node. One list for the whole walk.
+ */
 type Walk = {
   readonly words: readonly string[];
   readonly pattern: string[];

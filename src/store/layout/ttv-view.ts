@@ -2,7 +2,7 @@
 // one that waits to be written, or in one read from disk. No object per TTV: a TTV is an index.
 //
 // Times grow strictly with the index. Topics and publishers are dictionary entries; a residual is
-// matched once per distinct topic, not once per TTV. An open batch may grow behind a reader: `count`
+// matched once per listed topic, not once per TTV. An open batch may grow behind a reader: `count`
 // only rises, and what was read stays as it was. Buffers handed out are views: never write to them.
 
 import type { Place } from "../core/place.ts";
@@ -16,7 +16,7 @@ import type { Ttv } from "../types.ts";
 
 export interface TtvBatch {
   readonly count: number;
-  /** Distinct topics; ids are 0 to topicCount - 1. */
+  /** Listed topics, of which some may be the same; ids are 0 to topicCount - 1. */
   readonly topicCount: number;
   /** Distinct publishers. */
   readonly publisherCount: number;

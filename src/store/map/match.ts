@@ -23,7 +23,9 @@ const trialFactor = 4;
 /** A trip to the store costs as much as so many small rows, or so many bytes. */
 const tripRows = 8;
 const tripBytes = 32 * 1024;
-/** What a match may cost without counting as vain: the trips into its branch, to it and out again. */
+/**
+ * What a match may cost without counting as vain: the trips into its branch, to it and out again.
+ */
 const matchRows = 4 * tripRows;
 
 /** Where a dollar topic's branch ends: "$" is followed by "%". */
@@ -51,7 +53,8 @@ export function branchOf(
 
 /**
  * Visits the entries below `prefix` whose remaining levels match `filterWords`, in key order, until
- * `visit` returns false, or it has read too much in vain: `cutAfterKey` is the last key it saw then.
+ * `visit` returns false, or it has read too much in vain: `cutAfterKey` is the last key it saw
+ * then.
  * REQUIRES: `cursor` covers the `branchOf` the filter, and only children of `prefix`.
  */
 export async function scanMatching(

@@ -1,8 +1,7 @@
 // Subscribers that are behind and have no room (docs/decisions/152-stalled-readers.md). Their cursors
 // keep blocks alive that cache and shard have long let go, and each may keep others.
 //
-// Keeps: no timer while nobody rests. Their cursors have a bounded number of streams, beside those of
-// the last to halt.
+// Keeps: no timer while nobody rests. Their cursors have a bounded number of streams.
 
 import type { Cancel, Clock } from "../../base/index.ts";
 
@@ -10,7 +9,7 @@ import type { Cancel, Clock } from "../../base/index.ts";
 export const lookMs = 1000;
 /** To find its place again costs a cursor a plan for each filter, and a look-up for each stream. */
 export const stalledLooks = 5;
-/** Of all that rest, at some 500 bytes each. Beyond, who has rested longest counts as stalled. */
+/** Of all that rest, at some 500 bytes each. */
 const streamsMaxDefault = 256 * 1024;
 
 export interface Resting {
@@ -21,7 +20,7 @@ export interface Resting {
 export class Rests {
   readonly #clock: Pick<Clock, "schedule">;
   readonly #streamsMax: number;
-  /** In the order of their last halts, with the looks that have found them there. */
+  /** With the looks that have found them there. */
   readonly #resting = new Map<Resting, { looks: number; readonly streamCount: number }>();
   #streamCount = 0;
   #cancelLook: Cancel | undefined;
@@ -31,13 +30,22 @@ export class Rests {
     this.#streamsMax = streamsMax;
   }
 
-  /** Each time that it comes to a halt. */
-  begin(one: Resting, streamCount: number): void {
-    this.#forget(one);
-    if (this.#streamCount + streamCount > this.#streamsMax) this.#makeRoom(streamCount);
-    this.#resting.set(one, { looks: 0, streamCount });
-    this.#streamCount += streamCount;
+  /**
+   * Each time that it comes to a halt, with the streams of its cursors; undefined: it has none.
+   * False: there is no room for them, and it is to shed them itself. Were the oldest shed instead,
+   * readers that take turns would all be, each just before its own.
+   */
+  begin(one: Resting, streamCount: number | undefined): boolean {
+    if (streamCount === undefined) {
+      this.end(one);
+      return true;
+    }
+    this.#streamCount -= this.#resting.get(one)?.streamCount ?? 0;
+    const fits = this.#streamCount + streamCount <= this.#streamsMax;
+    this.#resting.set(one, { looks: 0, streamCount: fits ? streamCount : 0 });
+    if (fits) this.#streamCount += streamCount;
     this.#planLook();
+    return fits;
   }
 
   end(one: Resting): void {
@@ -49,14 +57,6 @@ export class Rests {
   #forget(one: Resting): boolean {
     this.#streamCount -= this.#resting.get(one)?.streamCount ?? 0;
     return this.#resting.delete(one);
-  }
-
-  #makeRoom(streamCount: number): void {
-    for (const one of this.#resting.keys()) {
-      if (this.#streamCount + streamCount <= this.#streamsMax) return;
-      this.#forget(one);
-      one.shed(true);
-    }
   }
 
   #planLook(): void {

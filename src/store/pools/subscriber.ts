@@ -392,7 +392,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
       if (waits && hasRead) return turns.waitLoaded(this);
       if (waits) {
         turns.wait(this);
-        return this.#relax();
+        return void this.#relax();
       }
       this.#nextReader = (at + 1) % count;
       if (reader.mode === "tail") {
@@ -426,7 +426,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
       }
     }
     this.#order = this.#ownOrder;
-    this.#relax();
+    if (!this.#relax()) for (const { cursor } of this.#readers) cursor?.shed?.(true);
   }
 
   #advance(reader: Reader): Step {
@@ -540,9 +540,9 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
     this.#port.missed(missed);
   }
 
-  #relax(): void {
-    const streamCount = relaxAll(this.#readers);
-    if (streamCount !== undefined) this.#parts.rests.begin(this, streamCount);
+  /** False: its cursors are too much to keep. */
+  #relax(): boolean {
+    return this.#parts.rests.begin(this, relaxAll(this.#readers));
   }
 
   #isAtTail(reader: Reader): boolean {

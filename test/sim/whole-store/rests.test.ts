@@ -87,26 +87,25 @@ test("readers that let go at any place get each TTV once, in order", async () =>
   }
 });
 
-test("beyond a total of streams those who have rested longest let go at once", () => {
+test("who halts beyond a total of streams finds no room, until others have gone on", () => {
   const rests = new Rests(new SimClock(), 100);
-  const shed: number[] = [];
-  const all = [0, 1, 2, 3].map((n) => ({ shed: () => void shed.push(n) }));
-  for (const n of [0, 1, 2, 0]) rests.begin(all[n]!, 30);
-  rests.end(all[2]!);
-  rests.begin(all[2]!, 40);
-  expect(shed).toEqual([]);
-  rests.begin(all[3]!, 20);
-  expect(shed).toEqual([1]);
-  rests.begin(all[1]!, 500);
-  expect(shed).toEqual([1, 0, 2, 3]);
+  const [a, b, c] = [{ shed: vi.fn() }, { shed: vi.fn() }, { shed: vi.fn() }];
+  for (let round = 0; round < 3; round++) {
+    expect([a, b, c].map((one) => rests.begin(one, 40))).toEqual([true, true, false]);
+  }
+  rests.begin(a, undefined);
+  expect([rests.begin(c, 60), rests.begin(a, 1)]).toEqual([true, false]);
 });
 
-test("a reader rests with the streams of its cursors", async () => {
-  const { m, store, send } = await start(1);
+test("a reader whose streams find no room keeps only its position, and misses nothing", async () => {
+  const { m, store, sent, send, take } = await start(1);
   for (let n = 0; n < 7; n++) await send(`s${n}`);
-  const begin = vi.spyOn(Rests.prototype, "begin");
+  const begin = vi.spyOn(Rests.prototype, "begin").mockReturnValue(false);
   const reader = new Reader(store, ["#"], new Map(), { room: 0 });
-  await m.clock.advance(lookMs / 2);
+  await m.clock.advance(10);
   expect(begin).toHaveBeenLastCalledWith(reader.subscriber, 7);
+  for (let n = 0; n < 7; n++) await take(reader, 1, 10);
   begin.mockRestore();
+  expect(reader.values).toEqual(sent.map(({ value }) => value));
+  expect(store.counters.cursorsShed).toBeGreaterThanOrEqual(7);
 });

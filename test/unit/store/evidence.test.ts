@@ -16,7 +16,7 @@ const never = (): void => {
 async function bench() {
   const kv = new KvBench(1);
   const store = await kv.openShardStore();
-  const table = new EvidenceTable(store);
+  const table = new EvidenceTable(store, () => true);
   const open = (ownerEpoch = 4): Promise<void> => kv.run(table.open("p", { ...claim, ownerEpoch }));
   return { kv, store, table, open };
 }
@@ -27,7 +27,7 @@ describe("taking", () => {
     table.applyTaken(item(1));
     await kv.save(store, table);
     const scans = vi.spyOn(store, "scan");
-    const next = new EvidenceTable(store);
+    const next = new EvidenceTable(store, () => true);
     for (let n = 0; n < 20; n++) await kv.run(next.open(`other ${n}`, claim));
     expect(scans).toHaveBeenCalledTimes(1);
     await kv.run(next.open("p", claim));
@@ -167,7 +167,7 @@ describe("rows", () => {
     table.decideRelease(item(2), never);
     table.applyReleased(item(2));
     await kv.save(store, table, 2);
-    const next = new EvidenceTable(store);
+    const next = new EvidenceTable(store, () => true);
     await kv.run(next.open("p", claim));
     expect(next.list("p", claim)).toEqual([1, 300]);
   });
@@ -191,7 +191,7 @@ describe("rows", () => {
     table.applyTaken(item(1));
     table.applyReleased(item(1));
     await kv.save(store, table, 2);
-    expect(await kv.run(new EvidenceTable(store).unreleased())).toEqual([]);
+    expect(await kv.run(new EvidenceTable(store, () => true).unreleased())).toEqual([]);
   });
 
   test("the rows are the ids that are taken, whatever has become of each checkpoint", async () => {
@@ -219,7 +219,7 @@ describe("rows", () => {
         table.finish(fate === "committed");
       }
       await kv.save(store, table);
-      await check(new EvidenceTable(store));
+      await check(new EvidenceTable(store, () => true));
     });
     await fc.assert(play);
   });
@@ -236,7 +236,7 @@ describe("rows", () => {
     table.applyTaken(item(2));
     table.finish(false);
     await kv.save(store, table);
-    const next = new EvidenceTable(store);
+    const next = new EvidenceTable(store, () => true);
     await kv.run(next.open("p", claim));
     expect(next.list("p", claim)).toEqual([2]);
   });
@@ -244,7 +244,7 @@ describe("rows", () => {
   test("an opening that a checkpoint overtakes sees what it wrote", async () => {
     const kv = new KvBench(1);
     const store = await kv.openShardStore();
-    const table = new EvidenceTable(store);
+    const table = new EvidenceTable(store, () => true);
     // Replayed: nobody has it open.
     for (let id = 1; id <= 1500; id++) table.applyTaken(item(id));
     kv.driver.inject({ on: "read", delayMs: 50, times: Number.POSITIVE_INFINITY });
@@ -327,7 +327,7 @@ describe("an owner that claimed in the log", () => {
     await next(table);
     await kv.save(store, table);
     await next(table);
-    await next(new EvidenceTable(store));
+    await next(new EvidenceTable(store, () => true));
   });
 
   test("stays known while its claim is on its way, whoever closes the publisher", async () => {

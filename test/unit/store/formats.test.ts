@@ -136,7 +136,7 @@ describe("docs/formats/shard-store.md", () => {
     writers.applyResult({ name: "w", epoch: 1_000, sequence: 1 }, 1_001);
     await kv.save(store, writers);
     expect((await kv.run(store.get(Buffer.from("ww"))))?.toString("hex")).toBe(writerHex);
-    const table = new EvidenceTable(store);
+    const table = new EvidenceTable(store, () => true);
     const item: EvidenceItem = { publisher: "p1", ...evidence };
     table.applyTaken(item);
     await kv.save(store, table);
@@ -147,7 +147,7 @@ describe("docs/formats/shard-store.md", () => {
   test("a list of packet ids is written as the example says", async () => {
     const kv = new KvBench(1);
     const store = await kv.openShardStore();
-    const table = new EvidenceTable(store);
+    const table = new EvidenceTable(store, () => true);
     const publisher = "p".repeat(65);
     for (const packetId of [1, 2, 3, 4, 5, 6, 7, 300]) {
       table.applyTaken({ publisher, ...evidence, packetId, routed: packetId === 7 });

@@ -139,7 +139,7 @@ describe("in the shard store", () => {
 
   test("a checkpoint does not read for a few ids of a long name", async () => {
     const { kv, store } = await bench();
-    const table = new EvidenceTable(store);
+    const table = new EvidenceTable(store, () => true);
     await kv.run(table.open(long, claim));
     const scans = vi.spyOn(store, "scan");
     table.applyTaken(item(1));
