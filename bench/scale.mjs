@@ -7,10 +7,10 @@
 //   --perf                  one more run of each last point under Linux's perf: where its CPU went
 //   --smoke                 the first point of each series, once and small: shows that the bench works
 //
-// Cost is CPU of the broker, all its threads, by message handled. Each point has a broker of its own,
-// warmed up by the same load. Those of a series take turns run by run, so that a machine whose speed
-// drifts treats them alike. A growth above what a series allows is printed, not an error: machines
-// differ. Lost, doubled or reordered messages are an error.
+// Cost is CPU of the broker, all its threads, by message handled. Each point has a broker of its own.
+// Those of a series take turns, so that a machine whose speed drifts treats them alike, and each turn
+// begins with the same load, uncounted: a broker that has waited is slow at first. A growth above what
+// a series allows is printed, not an error: machines differ. Lost, doubled or reordered messages are.
 
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { cpus } from "node:os";
@@ -43,6 +43,8 @@ const results = fileURLToPath(new URL("results", import.meta.url));
 const timeoutS = 600;
 /** A compiler that shares the one core with the broker takes seconds to finish. */
 const warmMs = isSmoke ? 0 : 6000;
+/** V8 makes the young generation of an idle process small; it grows back within this. */
+const leadInMs = isSmoke ? 0 : 700;
 const smokeCountMax = 2000;
 const lines = [];
 let isWrong = false;
@@ -82,60 +84,63 @@ function rssKib({ pid }) {
   return Number(/^VmRSS:\s+(\d+)/m.exec(readFileSync(`/proc/${pid}/status`, "utf8"))[1]);
 }
 
-/** Resolves with the run name of its last call. */
-async function prepare(broker, series, n) {
+/** One run of each, in their order; `call` is told its run name. */
+async function inOrder(costs, call) {
   let name;
-  for (const args of series.prepare(n)) {
-    name = nextName();
-    await run(broker, args, name);
+  for (const cost of costs) {
+    if (!cost.same) name = nextName();
+    await call(cost, name);
   }
-  return name;
 }
 
-async function warmUp(broker, series) {
-  const [n] = series.points;
-  for (const untilMs = performance.now() + warmMs; performance.now() < untilMs;) {
-    for (const { args, same } of series.costs(n)) {
-      await run(broker, args, same ? await prepare(broker, series, n) : nextName());
-    }
+async function warmUp(broker, series, forMs) {
+  const costs = series.costs(series.points[0]);
+  for (const untilMs = performance.now() + forMs; performance.now() < untilMs;) {
+    await inOrder(costs, ({ args }, name) => run(broker, args, name));
   }
 }
 
 /** A broker that has grown to `n`, and what that took of memory. */
 async function pointAt(broker, series, n) {
-  await warmUp(broker, series);
+  await warmUp(broker, series, warmMs);
   const rssBefore = rssKib(broker);
-  const prepared = await prepare(broker, series, n);
-  const rss = rssKib(broker);
-  const rssBytesEach = series.perUnitRss ? Math.round(((rss - rssBefore) * 1024) / n) : undefined;
-  const memory = { rssBytesEach, rssMib: Math.round(rss / 1024) };
+  for (const args of series.prepare?.(n) ?? []) await run(broker, args, nextName());
+  const grownBytes = (rssKib(broker) - rssBefore) * 1024;
+  const rssBytesEach = series.perUnitRss ? Math.round(grownBytes / n) : undefined;
   const costs = series.costs(n).map((cost) => ({ ...cost, found: [] }));
-  return { n, broker, prepared, memory, costs };
+  return { n, broker, rssBytesEach, costs };
 }
 
-/** One run of each of its costs. A replay ends the backlog: the next turn needs another. */
-async function takeTurn(series, point, isLast) {
+/** One figure for each of its costs. What the broker does behind the last run is no other's time. */
+async function takeTurn(series, point) {
   const { n, broker, costs } = point;
-  for (const { args, same, found } of costs) {
-    if (!isSmoke) await settle();
-    const end = await series.beside?.(broker, n);
-    const result = await run(broker, args, same ? point.prepared : nextName()).finally(end);
-    found.push({ us: Number(((result.broker_cpu_s * 1e6) / handledBy(result)).toFixed(2)) });
-    if (!same || isLast) continue;
-    point.prepared = await prepare(broker, series, n);
-    await rested(broker.pid, 1000 * timeoutS);
+  const repeats = isSmoke ? 1 : (series.repeats?.(n) ?? 1);
+  const sums = new Map(costs.map((cost) => [cost, { cpuS: 0, count: 0 }]));
+  await warmUp(broker, series, leadInMs);
+  for (let left = repeats; left > 0; left--) {
+    await inOrder(costs, async (cost, name) => {
+      if (!isSmoke) await settle();
+      const end = await series.beside?.(broker, n);
+      const result = await run(broker, cost.args, name).finally(end);
+      sums.get(cost).cpuS += result.broker_cpu_s;
+      sums.get(cost).count += handledBy(result);
+    });
   }
+  for (const [{ found }, { cpuS, count }] of sums) {
+    found.push({ us: Number(((cpuS * 1e6) / count).toFixed(2)) });
+  }
+  point.rssMib = Math.round(rssKib(broker) / 1024);
+  if (!isSmoke) await rested(broker.pid, 1000 * timeoutS);
 }
 
 /** By the names of its costs. Connecting and leaving are in them. */
-async function profilesAt(series, { n, broker, costs }, file) {
+async function profilesAt({ broker, costs }, file) {
   const profiles = {};
-  for (const cost of costs) {
-    const name = cost.same ? await prepare(broker, series, n) : nextName();
+  await inOrder(costs, async (cost, name) => {
     await rested(broker.pid, 1000 * timeoutS);
     await runLoad(cost.args, { broker, core: cores.load, name, timeoutS, within: recording(file) });
     profiles[cost.name] = await profileOf(broker, file);
-  }
+  });
   return profiles;
 }
 
@@ -153,20 +158,21 @@ async function measure(series, dir) {
       points.push(await pointAt(brokers.at(-1), series, n));
     }
     if (!isSmoke) await sleep(series.restMs ?? 0);
-    for (let left = runs; left > 0; left--)
-      for (const point of points) await takeTurn(series, point, left === 1);
+    for (let left = runs; left > 0; left--) {
+      for (const point of points) await takeTurn(series, point);
+    }
     const last = points.at(-1);
-    if (values.perf) last.profiles = await profilesAt(series, last, join(dir, "perf.data"));
+    if (values.perf) last.profiles = await profilesAt(last, join(dir, "perf.data"));
   } finally {
     for (const broker of brokers) await broker.stop();
     if (values.perf) brokers.forEach(forgetNames);
     rmSync(dir, { recursive: true, force: true });
   }
-  for (const { n, costs, memory, profiles } of points) {
+  for (const { n, costs, rssBytesEach, rssMib, profiles } of points) {
     const byName = (of) => Object.fromEntries(costs.map(({ name, found }) => [name, of(found)]));
     const costUs = byName((found) => median(found, "us").us);
     const runsUs = byName((found) => found.map(({ us }) => us));
-    emit({ series: series.name, n, costUs, runsUs, ...memory, profiles });
+    emit({ series: series.name, n, costUs, runsUs, rssBytesEach, rssMib, profiles });
   }
 }
 

@@ -3,6 +3,7 @@
 //
 // `prepare` and `costs` are calls of mqttload with a size `n`; `%RUN` as everywhere. `settings` may leave
 // files in the folder that it is given. `beside` begins what goes on during a run, and gives its end.
+// `repeats`: so many runs of each cost make one figure.
 
 import { mkdirSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
@@ -20,6 +21,11 @@ const spreadBelow = (root) => [
 const spread = spreadBelow("t/%i");
 /** Sessions made by one call: each is a connection for a moment. */
 const sessionsEach = 10 * thousand;
+/**
+ * Of 100 bytes each: two checkpoints, and several tables of LevelDB. A shorter run has such work or
+ * not, by chance.
+ */
+const steadyCount = 1_000_000;
 const alikeTopic = "a/b/c/d/e/f/g/h/i/j";
 
 function decades(from, to) {
@@ -66,16 +72,16 @@ function ruleSettings(otherOf, last) {
   };
 }
 
-/** `costs`: `{ name, args, same }`; `same` uses the run name of the (only) preparation. */
+/** `costs`: `{ name, args, same }`; `same` uses the run name of the one before it. */
 export const scaleSeries = [
   {
     name: "backlog",
     about: "messages that wait for a session that is away",
     points: decades(10_000, 10_000_000),
     growthMax: 1.3,
-    prepare: (n) => [[...storeArgs, "-n", String(n)]],
+    repeats: (n) => Math.ceil(steadyCount / n),
     costs: (n) => [
-      { name: "store more", args: [...storeArgs, "-n", "40000"] },
+      { name: "store", args: [...storeArgs, "-n", String(n)] },
       { name: "replay", args: [...replayArgs, "-n", String(n)], same: true },
     ],
   },
@@ -89,7 +95,7 @@ export const scaleSeries = [
     prepare: sessionBatches,
     // Their rows are copied by checkpoints up to a minute later, which no message has caused.
     restMs: 75_000,
-    costs: () => [{ name: "durable 4x4", args: [...durable, "-n", "400000"] }],
+    costs: () => [{ name: "durable 4x4", args: [...durable, "-n", String(steadyCount)] }],
   },
   {
     name: "filters",
@@ -121,7 +127,6 @@ export const scaleSeries = [
     about: "topics that four publishers draw from",
     points: decades(100, 1_000_000),
     growthMax: 3,
-    prepare: () => [],
     costs: (n) => {
       const range = String(Math.ceil(n / 4));
       const random = ["-P", "4", "-S", "4", "-t", "%RUN/%i/%r", "-f", "%RUN/%i/#", "-R", range];
@@ -136,7 +141,6 @@ export const scaleSeries = [
     about: "clean sessions that get every message; cost by delivery",
     points: decades(1, 10_000),
     growthMax: 1.3,
-    prepare: () => [],
     costs: (n) => {
       // With fewer, much of a run is what the first messages of a connection cost.
       const count = String(Math.max(1000, Math.round(1_000_000 / n)));
@@ -149,8 +153,8 @@ export const scaleSeries = [
     about: "sessions with a topic each; their connects are in the cost of a replay",
     points: decades(1, 1000),
     growthMax: 1.3,
-    prepare: (n) => [["store", ...devices(n)]],
     costs: (n) => [
+      { name: "store", args: ["store", ...devices(n)] },
       { name: "replay", args: ["replay", ...devices(n)], same: true },
       { name: "clean", args: ["pubsub", "-W", "100", ...devices(n, "live")] },
     ],
@@ -159,14 +163,15 @@ export const scaleSeries = [
     name: "streams",
     about: "topics that take turns, each a stream of its own, for three sessions that want all",
     points: [1, 2, 8, 64],
-    prepare: (n) => [["store", ...streams(n)]],
-    costs: (n) => [{ name: "replay", args: ["replay", ...streams(n)], same: true }],
+    costs: (n) => [
+      { name: "store", args: ["store", ...streams(n)] },
+      { name: "replay", args: ["replay", ...streams(n)], same: true },
+    ],
   },
   {
     name: "connections",
     about: "connections, half of them publishers with a window of 1 or 4",
     points: decades(10, 10_000),
-    prepare: () => [],
     costs: (n) =>
       ["1", "4"].map((window) => {
         const half = String(n / 2);
@@ -181,8 +186,7 @@ export const scaleSeries = [
     points: [1, 2, 4, 8, 16],
     growthMax: 1.3,
     settings: (n) => [`databases.messages.shards=${n}`],
-    prepare: () => [],
-    costs: () => [{ name: "durable 4x4", args: [...durable, "-n", "100000"] }],
+    costs: () => [{ name: "durable 4x4", args: [...durable, "-n", String(steadyCount)] }],
   },
   {
     name: "databases",
@@ -190,7 +194,6 @@ export const scaleSeries = [
     points: [1, 10, 100],
     settings: (n) =>
       Array.from({ length: n - 1 }, (_, at) => `databases.d${at}.topics=["d${at}/#"]`),
-    prepare: () => [],
     costs: () => [
       { name: "durable 4x4", args: [...durable, "-n", "200000"] },
       { name: "new durable session", args: ["connect", "-c", "0", "-S", "1000", "-f", "%RUN/%i"] },
@@ -201,7 +204,6 @@ export const scaleSeries = [
     about: "rules of access that hold for each client, and 4,000 topics",
     points: decades(1, 10_000),
     settings: ruleSettings((at) => `topic readwrite t/site-${at}/#`, "topic readwrite t/#"),
-    prepare: () => [],
     costs: () => [{ name: "clean 4x4", args: [...spread, "-n", "600000"] }],
   },
   {
@@ -212,7 +214,6 @@ export const scaleSeries = [
       (at) => `pattern readwrite t/%c/kind-${at}/#`,
       "pattern write t/%c/#\ntopic read t/#",
     ),
-    prepare: () => [],
     costs: () => [
       {
         name: "clean 4x4, 4,000 topics",
@@ -226,7 +227,6 @@ export const scaleSeries = [
     about: "filters that come or go in a second beside 4,000 topics; their own cost is in it",
     points: [4, 40, 400],
     beside: changeFilters,
-    prepare: () => [],
     costs: () => [
       { name: "clean 4x4", args: [...spread, "-n", "600000"] },
       {
