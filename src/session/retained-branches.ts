@@ -7,9 +7,12 @@
 // those from before are listed when it is first asked, and until that is done everything may be there.
 // Nothing is taken out: a shard with very many topics, or very many that came and went, says "perhaps"
 // of most. A second filter is of large rows alone: it tells what a read may bring.
+// The words of each level are kept too, while they are few: tried in the place of a "+", they tell
+// which branches a search can jump over (docs/decisions/198-searches.md).
 
 import { hash32, isCodedError, toError } from "../base/index.ts";
 import type { MapShard } from "../store/index.ts";
+import { ownWord } from "../topic/index.ts";
 import { retainedPrefix } from "./keys.ts";
 import { pagesOf } from "./listing.ts";
 
@@ -21,6 +24,16 @@ const deeperBit = 0;
 /** A listing gives up behind so much: the filter would be too full, or the reading too long. */
 const listedRowsMax = 250_000;
 const listedBytesMax = 128 * 1024 * 1024;
+/** Of the words of one level: some 3,000, which are tried in the time of two trips to the store. */
+const levelBytesMax = 256 * 1024;
+const wordOverheadBytes = 64;
+/** With more, much of what a search passes matches, and to choose among them gains little. */
+const plusWordsMax = 64;
+
+/** Words that have had a level below them, with their hashes. */
+type LevelWords = { readonly hashes: Map<string, number>; sizeBytes: number };
+
+type BranchCounters = { retainedLevelsFull: number };
 
 /** Key and value of a row that is not large. */
 export const smallRowBytesMax = 16 * 1024;
@@ -28,14 +41,22 @@ export const smallRowBytesMax = 16 * 1024;
 export class RetainedBranches {
   readonly #shard: Pick<MapShard, "list">;
   readonly #onGivenUp: (reason: string) => void;
+  readonly #counters: BranchCounters;
+  /** By level. One that was full stays so. */
+  readonly #levels: Array<LevelWords | "full"> = [];
   #bits: Uint8Array | undefined;
   #largeBits: Uint8Array | undefined;
   #largestBytes = 0;
   /** Of the rows that the shard has now; undefined before somebody has asked. */
   #listing: { isWhole: boolean } | undefined;
 
-  constructor(shard: Pick<MapShard, "list" | "watch">, onGivenUp: (reason: string) => void) {
+  constructor(
+    shard: Pick<MapShard, "list" | "watch">,
+    counters: BranchCounters,
+    onGivenUp: (reason: string) => void,
+  ) {
     this.#shard = shard;
+    this.#counters = counters;
     this.#onGivenUp = onGivenUp;
     shard.watch(retainedPrefix, {
       applied: (key, value) => {
@@ -57,6 +78,26 @@ export class RetainedBranches {
     }
     if (!this.isListed) return true;
     return this.#bits !== undefined && everyBit(this.#bits, filter, 0, isSet);
+  }
+
+  /**
+   * All that the first "+" of the filter stands for in the rows applied so far, and perhaps more.
+   * Undefined where that is not known, or they are many, or no word follows it.
+   */
+  plusWords(filter: string): string[] | undefined {
+    const words = filter.split("/", levelsMax);
+    const plus = words.indexOf("+");
+    const [known, bits] = [this.#levels[plus], this.#bits];
+    if (!this.isListed || typeof known !== "object" || bits === undefined) return undefined;
+    const open = words.findIndex((word, level) => level > plus && (word === "+" || word === "#"));
+    const hashes = words.slice(0, open < 0 ? levelsMax : open).map((one, at) => wordHash(one, at));
+    if (hashes.length === plus + 1) return undefined;
+    const found: string[] = [];
+    for (const [word, hash] of known.hashes) {
+      hashes[plus] = hash;
+      if (hasBranch(bits, hashes) && found.push(word) > plusWordsMax) return undefined;
+    }
+    return found;
   }
 
   /** A row is there, or on its way. */
@@ -90,6 +131,23 @@ export class RetainedBranches {
   #noteRow(key: string, value: Uint8Array): void {
     this.note(key);
     this.noteSize(key, value);
+    for (let level = 0, at = retainedPrefix.length; level < levelsMax - 1; level++) {
+      const end = key.indexOf("/", at);
+      if (end < 0) return;
+      this.#noteWord(key.slice(at, end), level);
+      at = end + 1;
+    }
+  }
+
+  #noteWord(word: string, level: number): void {
+    this.#levels[level] ??= { hashes: new Map(), sizeBytes: 0 };
+    const known = this.#levels[level];
+    if (known === "full" || known.hashes.has(word)) return;
+    known.hashes.set(ownWord(word), wordHash(word, level));
+    known.sizeBytes += wordOverheadBytes + 2 * word.length;
+    if (known.sizeBytes <= levelBytesMax) return;
+    this.#levels[level] = "full";
+    this.#counters.retainedLevelsFull++;
   }
 
   async #list(): Promise<void> {
@@ -126,8 +184,8 @@ function everyBit(
     const end = slash < 0 ? text.length : slash;
     if (end === at + 1 && (text[at] === "+" || text[at] === "#")) isBranch = false;
     else {
-      const word = hash32(text, hash32("", level), at, end);
-      branch = hash32("", branch ^ word);
+      const word = wordHash(text, level, at, end);
+      branch = branchHash(branch, word);
       if (isBranch && !(holds(bits, firstBit(branch)) && holds(bits, secondBit(branch))))
         return false;
       if (level > 0 && !(holds(bits, firstBit(word)) && holds(bits, secondBit(word)))) return false;
@@ -137,6 +195,21 @@ function everyBit(
   return at > text.length || text[at] === "#" || holds(bits, deeperBit);
 }
 
+/** Whether a topic may begin with the words that have these hashes. */
+function hasBranch(bits: Uint8Array, hashes: readonly number[]): boolean {
+  let branch = 0;
+  for (const word of hashes) {
+    branch = branchHash(branch, word);
+    if (!(isSet(bits, firstBit(branch)) && isSet(bits, secondBit(branch)))) return false;
+  }
+  return true;
+}
+
+function wordHash(text: string, level: number, from = 0, to = text.length): number {
+  return hash32(text, hash32("", level), from, to);
+}
+
+const branchHash = (above: number, word: number): number => hash32("", above ^ word);
 const firstBit = (hash: number): number => hash & (bitCount - 1);
 const secondBit = (hash: number): number => firstBit(Math.imul(hash, 0x9e3779b1) >>> 11);
 

@@ -71,6 +71,7 @@ export type RetainedOptions = PutOwners & {
     retainedPagesDropped: number;
     retainedWaitsOver: number;
     retainedReadsHeld: number;
+    retainedLevelsFull: number;
   };
 };
 
@@ -185,7 +186,9 @@ export class RetainedStore implements Retained {
       this.#revisions.set(shard.number, new RetainedRevisions(shard, options.counters));
       this.#branches.set(
         shard.number,
-        new RetainedBranches(shard, (reason) => options.onUnlisted?.(shard.number, reason)),
+        new RetainedBranches(shard, options.counters, (reason) =>
+          options.onUnlisted?.(shard.number, reason),
+        ),
       );
     }
   }
@@ -368,7 +371,8 @@ export class RetainedStore implements Retained {
     const { index, topic } = parsePosition(after);
     const afterKey = topic === undefined ? {} : { afterKey: retainedPrefix + topic };
     const page = { countMax, bytesMax: mapPageBytesMax, vainRowsMax: vainRowsMax[by], ...afterKey };
-    const found = await shard.match(retainedPrefix, filter, page);
+    const plusWords = this.#branches.get(shard.number)?.plusWords(filter);
+    const found = await shard.match(retainedPrefix, filter, { ...page, plusWords });
     const entries = this.#live(shard, found.entries, index);
     if (found.nextAfterKey !== undefined) {
       const nextTopic = found.nextAfterKey.slice(retainedPrefix.length);

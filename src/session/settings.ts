@@ -166,6 +166,7 @@ export function createSessionCounters() {
     retainedPagesDropped: "pages of retained messages let go while their sessions had no room",
     retainedReadsHeld:
       "reads of retained messages, or copies, that waited for others of their state shard",
+    retainedLevelsFull: "levels of retained topics with more words than a shard keeps for searches",
     retainedShardsSkipped: "state shards whose retained messages a job passed over for damage",
     retainedFiltersFull: "times that a shard's kept pages were given up for too many filters",
     retainedShapesFull: "look-ups of filters whose pages any change of their branch gives up",

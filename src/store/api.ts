@@ -263,6 +263,8 @@ export type MatchPage = MapPage & {
    * reading so many small rows. `nextAfterKey` need not match then. Default: no bound.
    */
   readonly vainRowsMax?: number;
+  /** From a caller who knows: the first "+" stands for one of these few. Others are jumped over. */
+  readonly plusWords?: readonly string[] | undefined;
 };
 
 /**

@@ -5,6 +5,7 @@ import { setImmediate as turn } from "node:timers/promises";
 import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { RetainedBranches } from "../../src/session/retained-branches.ts";
+import { createSessionCounters } from "../../src/session/settings.ts";
 import { matches, parseTopicFilter } from "../../src/topic/index.ts";
 import { amount } from "../support/amount.ts";
 import { PagedRows } from "../support/paged-rows.ts";
@@ -37,21 +38,35 @@ function filtersFor(name: string): string[] {
   );
 }
 
-async function listed(shard: PagedRows, reasons: string[] = []): Promise<RetainedBranches> {
-  const branches = new RetainedBranches(shard, (reason) => reasons.push(reason));
+function expectPlusWords(branches: RetainedBranches, name: string): void {
+  const words = name.split("/");
+  const leftOut = words.filter((word, at) => {
+    const filter = words.with(at, "+");
+    const all = [filter, [...filter.slice(0, at + 2), "#"], filter.with(-1, "+")];
+    return all.some((one) => branches.plusWords(one.join("/"))?.includes(word) === false);
+  });
+  expect(leftOut, name).toEqual([]);
+}
+
+async function listed(
+  shard: PagedRows,
+  reasons: string[] = [],
+  counters = createSessionCounters(),
+): Promise<RetainedBranches> {
+  const branches = new RetainedBranches(shard, counters, (reason) => reasons.push(reason));
   branches.mayHave("#");
   while (shard.handOut()) await turn();
   return branches;
 }
 
-test("no filter is turned away that matches a row", async () => {
+test('no filter is turned away that matches a row, and no word of its "+" is left out', async () => {
   const property = fc.asyncProperty(
     topics,
     fc.array(step, { maxLength: 12 }),
     async (before, steps) => {
       const shard = new PagedRows();
       shard.rows = rowsOf(before);
-      const branches = new RetainedBranches(shard, expect.unreachable);
+      const branches = new RetainedBranches(shard, createSessionCounters(), expect.unreachable);
       for (const one of steps) {
         const keys = [...shard.rows.keys()];
         if ("put" in one) shard.write(`retained/${one.put}`, "m");
@@ -62,6 +77,8 @@ test("no filter is turned away that matches a row", async () => {
           filtersFor(key.slice("retained/".length)),
         );
         expect(filters.filter((filter) => !branches.mayHave(filter))).toEqual([]);
+        for (const key of shard.rows.keys())
+          expectPlusWords(branches, key.slice("retained/".length));
       }
     },
   );
@@ -117,4 +134,25 @@ test("a filter of more than eight levels is turned away until a topic has as man
   expect(asked()).toEqual([false, false, true]);
   shard.write("retained/a/b/c/d/e/f/g/h/", "m");
   expect(asked()).toEqual([true, true, true]);
+});
+
+test("a plus stands for the words below which the rest of its filter begins, if few", async () => {
+  const shard = new PagedRows();
+  const devices = Array.from({ length: 300 }, (_, n) => `f/s${n % 100}/d${n}/cfg`);
+  shard.rows = rowsOf([...devices, "f/s9/d7/log", ...devices.map((_, n) => `f/s${n % 100}/all`)]);
+  const branches = await listed(shard);
+  const asked = (...filters: string[]) => filters.map((one) => branches.plusWords(one)?.sort());
+  expect(asked("f/+/d7/cfg", "f/+/d7/#", "f/+/d8/log")).toEqual([["s7"], ["s7", "s9"], []]);
+  expect(asked("f/+/all", "f/+/+/cfg", "f/+", "f/#")).toEqual(new Array(4).fill(undefined));
+});
+
+test("a level with too many words is forgotten and counted; last words take no room", async () => {
+  const [shard, counters] = [new PagedRows(), createSessionCounters()];
+  shard.rows = rowsOf(["a/b/c"]);
+  const branches = await listed(shard, [], counters);
+  const known = () => [branches.plusWords("+/b/c"), branches.plusWords("a/+/c")];
+  for (let n = 0; n < 5000; n++) shard.write(`retained/a/${n}`, "m");
+  expect([...known(), counters.retainedLevelsFull]).toEqual([["a"], ["b"], 0]);
+  for (let n = 0; n < 5000; n++) shard.write(`retained/a/${n}/x`, "m");
+  expect([...known(), counters.retainedLevelsFull]).toEqual([["a"], undefined, 1]);
 });

@@ -25,7 +25,7 @@ import { storeErrors } from "../errors.ts";
 import { prefixEnd } from "../shard-store.ts";
 import { decodeMapKey, encodeMapKey, encodeMapKeyIn, isKeyText } from "./keys.ts";
 import type { MapCopier, MapCopyPoint } from "./map-copy.ts";
-import { branchOf, scanMatching } from "./match.ts";
+import { choiceOf, rangeOf, scanMatching } from "./match.ts";
 import { Overlay } from "./overlay.ts";
 import { RowCache, type RowCacheCounters } from "./row-cache.ts";
 import {
@@ -204,13 +204,14 @@ export class MapSlab {
     // "retained/" and "retained" name the same level: `list` takes the former.
     const level = prefix.endsWith("/") ? prefix.slice(0, -1) : prefix;
     const words = filter.split("/");
-    const { gte, lt } = branchOf(level, words);
+    const choice = choiceOf(words, options.plusWords);
+    const { gte, lt } = rangeOf(level, words, choice);
     const cursor = await this.#kv.cursor({ ...lowerBound(gte, options.afterKey), lt });
     const entries: MapEntry[] = [];
     const add = fillerOf(entries, options);
     try {
       const { vainRowsMax = Number.POSITIVE_INFINITY } = options;
-      const scan = { prefix: level, filterWords: words, visit: add, vainRowsMax };
+      const scan = { prefix: level, filterWords: words, choice, visit: add, vainRowsMax };
       const { keysRead, cutAfterKey } = await scanMatching(cursor, scan);
       const last = isFullPage(entries, options) ? entries.at(-1)?.key : cutAfterKey;
       return { entries, nextAfterKey: last, keysRead };

@@ -3,7 +3,7 @@
 // are so small that a jump costs more than reading on, whole pages are read.
 
 import type { KvCursor, KvEntry } from "../../kv/index.ts";
-import { afterSubtree, childrenOf, decodeMapKey, encodeMapKey } from "./keys.ts";
+import { afterSubtree, childrenOf, decodeMapKey, encodeMapKey, isKeyText } from "./keys.ts";
 
 /** What to do after a key: go on to the next one, or jump. */
 type Verdict = { readonly matched: boolean; readonly seek: Buffer | undefined };
@@ -33,29 +33,56 @@ const afterDollar = "%";
 
 export type MatchVisit = (key: string, value: Buffer) => boolean;
 
+/** The words that a "+" may stand for, in key order, and its place in the filter. */
+type Choice = { readonly at: number; readonly words: readonly Buffer[] };
+
 export type MatchScan = {
   readonly prefix: string;
   readonly filterWords: readonly string[];
+  readonly choice: Choice | undefined;
   readonly visit: MatchVisit;
   /** As in `MatchPage`. */
   readonly vainRowsMax: number;
 };
 
 /** Keys outside of it do not match: each that is met would cost a trip to the store. */
-export function branchOf(
-  prefix: string,
-  filterWords: readonly string[],
-): { gte: Buffer; lt: Buffer } {
+function branchOf(prefix: string, filterWords: readonly string[]): { gte: Buffer; lt: Buffer } {
   const open = filterWords.findIndex((word) => word === "+" || word === "#");
   const branch = path(prefix, open < 0 ? filterWords : filterWords.slice(0, open));
   return { gte: open === 0 ? childrenOf(prefix) : encodeMapKey(branch), lt: afterSubtree(branch) };
+}
+
+/** Of the `plusWords` of a `MatchPage`. What is no level is left out: a jump to it could go back. */
+export function choiceOf(
+  filterWords: readonly string[],
+  plusWords: readonly string[] | undefined,
+): Choice | undefined {
+  const at = filterWords.indexOf("+");
+  if (plusWords === undefined || at < 0) return undefined;
+  const levels = plusWords.filter((word) => isKeyText(word) && !word.includes("/"));
+  return { at, words: levels.map(encodeMapKey).sort(Buffer.compare) };
+}
+
+/** As `branchOf`, from the first word of the choice to its last. */
+export function rangeOf(
+  prefix: string,
+  filterWords: readonly string[],
+  choice: Choice | undefined,
+): { gte: Buffer; lt: Buffer } {
+  const whole = branchOf(prefix, filterWords);
+  if (choice === undefined) return whole;
+  const [first, last] = [choice.words[0], choice.words.at(-1)];
+  // Read all the same: a line of pages that make no trip would keep the event loop to itself.
+  if (first === undefined || last === undefined) return { gte: whole.lt, lt: whole.lt };
+  const below = (word: Buffer) => branchOf(prefix, filterWords.with(choice.at, String(word)));
+  return { gte: below(first).gte, lt: below(last).lt };
 }
 
 /**
  * Visits the entries below `prefix` whose remaining levels match `filterWords`, in key order, until
  * `visit` returns false, or it has read too much in vain: `cutAfterKey` is the last key it saw
  * then.
- * REQUIRES: `cursor` covers the `branchOf` the filter, and only children of `prefix`.
+ * REQUIRES: `cursor` covers the `rangeOf` the filter, and only children of `prefix`.
  */
 export async function scanMatching(
   cursor: KvCursor,
@@ -93,17 +120,15 @@ function tripsFor(page: readonly KvEntry[]): number {
 }
 
 /** "stop" when the visitor had enough. */
-function scanPage(
-  page: readonly KvEntry[],
-  { prefix, filterWords, visit }: MatchScan,
-): Scanned | "stop" {
+function scanPage(page: readonly KvEntry[], scan: MatchScan): Scanned | "stop" {
+  const { prefix, visit } = scan;
   let seek: Buffer | undefined;
   let [judged, matched] = [0, 0];
   for (const [keyBytes, value] of page) {
     if (seek !== undefined && keyBytes.compare(seek) < 0) continue;
     const key = decodeMapKey(keyBytes);
     const levels = key.slice(prefix.length + 1).split("/");
-    const verdict = judge(prefix, levels, filterWords);
+    const verdict = judge(levels, scan);
     if (verdict.matched && !visit(key, value)) return "stop";
     seek = verdict.seek;
     judged++;
@@ -112,7 +137,7 @@ function scanPage(
   return { judged, matched, seek };
 }
 
-function judge(prefix: string, levels: readonly string[], filterWords: readonly string[]): Verdict {
+function judge(levels: readonly string[], { prefix, filterWords, choice }: MatchScan): Verdict {
   const wide = filterWords[filterWords.length - 1] === "#";
   const fixed = wide ? filterWords.length - 1 : filterWords.length;
   const first = filterWords[0];
@@ -123,10 +148,13 @@ function judge(prefix: string, levels: readonly string[], filterWords: readonly 
   for (let at = 0; at < shared; at++) {
     const word = filterWords[at] as string;
     const level = levels[at] as string;
-    if (word === "+" || word === level) continue;
+    const isChoice = at === choice?.at;
+    if (!isChoice && (word === "+" || word === level)) continue;
+    const next = firstFrom(level, isChoice ? choice.words : [encodeMapKey(word)]);
+    if (next === level) continue;
     const above = levels.slice(0, at);
-    const isBehind = encodeMapKey(level).compare(encodeMapKey(word)) > 0;
-    const seek = isBehind ? afterSubtree(path(prefix, above)) : childAt(prefix, above, word);
+    const seek =
+      next === undefined ? afterSubtree(path(prefix, above)) : childAt(prefix, above, next);
     return { matched: false, seek };
   }
   if (levels.length < fixed) {
@@ -142,6 +170,12 @@ function judge(prefix: string, levels: readonly string[], filterWords: readonly 
   const open = filterWords.lastIndexOf("+") + 1;
   if (open === fixed) return { matched: true, seek: undefined };
   return { matched: true, seek: afterSubtree(path(prefix, levels.slice(0, open))) };
+}
+
+/** The first of these words that is not before `level`. */
+function firstFrom(level: string, words: readonly Buffer[]): string | undefined {
+  const bytes = encodeMapKey(level);
+  return words.find((word) => word.compare(bytes) >= 0)?.toString();
 }
 
 function path(prefix: string, levels: readonly string[]): string {

@@ -1,6 +1,7 @@
 // What reads of retained messages take of memory (docs/decisions/161-retained-reads.md).
 
-import { expect, test, vi } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
+import { MemoryCursor } from "../../../src/kv/memory-cursor.ts";
 import type { RetainedStore } from "../../../src/session/retained.ts";
 import type { MatchPage } from "../../../src/store/index.ts";
 import { World } from "../../support/session-world.ts";
@@ -137,7 +138,7 @@ test("searches go two at a time, hold up no other read, and end with their clien
   const { world, near, reader, goOn, searchCount } = await startSearches();
   const searchers = [];
   for (const first of ["d", "+"]) {
-    for (const rest of ["+/#", "+/+", "state/+", "state/#", "+/deeper"]) {
+    for (const rest of ["+/#", "+/+", "+/+/#", "+/deeper/#", "+/deeper"]) {
       searchers.push(await reader(`${first}/+/${rest}`));
     }
   }
@@ -149,4 +150,25 @@ test("searches go two at a time, hold up no other read, and end with their clien
   const found = searchers.slice(0, 4).map((client) => client.take());
   expect(found).toEqual(new Array(4).fill(["suback 1", expect.stringContaining("deeper")]));
   expect(searchCount()).toBe(4);
+});
+
+test("a device below one of 100 first levels is found in a few trips, also in a new one", async () => {
+  const world = await World.start({ machineSeed: 1 });
+  const retain = (to: string) => world.publish("p", to, to, { retain: true });
+  for (let n = 0; n < 4000; n++) await retain(`site${n % 100}/dev${n}/config`);
+  const trips = vi.spyOn(MemoryCursor.prototype, "next");
+  onTestFinished(() => trips.mockRestore());
+  const found = async (filter: string) => {
+    const client = await world.client(filter).connect({ expiryS: 0 });
+    trips.mockClear();
+    await client.subscribe(filter);
+    await world.advance(1000);
+    return client.take().slice(1);
+  };
+  await found("listed/#");
+  expect(await found("+/dev1742/config")).toEqual([expect.stringContaining("site42/dev1742")]);
+  expect(trips.mock.calls.length).toBeLessThan(4);
+  await retain("new/dev1742/state");
+  expect(await found("+/dev1742/#")).toHaveLength(2);
+  expect(trips.mock.calls.length).toBeLessThan(10);
 });

@@ -94,6 +94,39 @@ describe("match", () => {
     }
   });
 
+  test.each([1, 1e9])(
+    "a plus stands for the given words only, cut at %d rows",
+    async (vainRowsMax) => {
+      // The last two sort the other way round as UTF-16.
+      const levels = ["", "$s", "a", "a b", "b", "c", "\ue000", "😀"];
+      const all = levels.flatMap((one) =>
+        levels.flatMap((two) => [`${one}/${two}`, `${one}/${two}/x`]),
+      );
+      const { bench, slab } = await slabWith(all.map((topic) => `r/${topic}`));
+      for (const filter of ["+/a", "+/b/#", "+/+/x", "a/+/x", "a/+"]) {
+        for (const plusWords of [
+          [],
+          ["😀", "b", "\ue000", "", "$s"],
+          ["a b", "a/a", "a\0a", "bb"],
+        ]) {
+          const at = filter.split("/").indexOf("+");
+          const expected = all
+            .filter((topic) => matches(parseTopicFilter(filter), splitTopic(topic)))
+            .filter((topic) => plusWords.includes(splitTopic(topic)[at]!));
+          const found: string[] = [];
+          let afterKey: string | undefined;
+          do {
+            const options = { countMax: 3, vainRowsMax, plusWords, ...(afterKey && { afterKey }) };
+            const page = await bench.run(slab.match("r", filter, options));
+            found.push(...page.entries.map(({ key }) => key.slice("r/".length)));
+            afterKey = page.nextAfterKey;
+          } while (afterKey !== undefined);
+          expect(found, `${filter} ${plusWords}`).toEqual(expected);
+        }
+      }
+    },
+  );
+
   test("a page is cut by what is read in vain, not by the jumps between its matches", async () => {
     const leaves = ["a", "b", "c"];
     const keys = Array.from({ length: 3000 }, (_, n) => `r/${Math.floor(n / 3)}/${leaves[n % 3]}`);
