@@ -72,6 +72,7 @@ export type RetainedOptions = PutOwners & {
     retainedWaitsOver: number;
     retainedReadsHeld: number;
     retainedLevelsFull: number;
+    retainedPagesCut: number;
   };
 };
 
@@ -148,6 +149,7 @@ export class RetainedStore implements Retained {
   readonly #store: Store;
   readonly #nowUs: () => number;
   readonly #onCorrupt: (key: string, error: CodedError) => void;
+  readonly #counters: RetainedOptions["counters"];
   readonly #pages: Lru<KeptPage>;
   /** Pages that are being read. */
   readonly #reading = new Map<string, Reading>();
@@ -173,6 +175,7 @@ export class RetainedStore implements Retained {
     this.#store = store;
     this.#nowUs = () => options.clock.wallUs();
     this.#onCorrupt = options.onCorrupt;
+    this.#counters = options.counters;
     this.ahead = new PutsAhead(store, options);
     this.owned = new OwnedPuts(options);
     this.held = new HeldPages(options.settings.retainedHeldBytesMax, options.counters);
@@ -377,6 +380,7 @@ export class RetainedStore implements Retained {
     if (found.nextAfterKey !== undefined) {
       const nextTopic = found.nextAfterKey.slice(retainedPrefix.length);
       const isCut = !isFullPage(found.entries, page);
+      if (isCut) this.#counters.retainedPagesCut++;
       return { entries, next: formatPosition(index, nextTopic), isCut };
     }
     const isLast = index + 1 >= shards.length;

@@ -164,6 +164,7 @@ export function createSessionCounters() {
     retainedPutsHeld: "retained messages that waited for room on the way to their leader",
     retainedWaitsOver: "times that new retained messages waited 3 s for older ones, and no longer",
     retainedPagesDropped: "pages of retained messages let go while their sessions had no room",
+    retainedPagesCut: "pages of retained messages that ended because much was read in vain",
     retainedReadsHeld:
       "reads of retained messages, or copies, that waited for others of their state shard",
     retainedLevelsFull: "levels of retained topics with more words than a shard keeps for searches",

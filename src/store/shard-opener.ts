@@ -5,6 +5,7 @@ import {
   type Clock,
   Closer,
   type CodedError,
+  createCounters,
   type Disk,
   joinPath,
   type Logger,
@@ -34,7 +35,7 @@ import type { ShardMachine } from "./machine.ts";
 import { type LeftCopy, MapCopier, type MapCopySizes } from "./map/map-copy.ts";
 import { removeMaps } from "./map/map-folder.ts";
 import { MapRoom } from "./map/map-room.ts";
-import { MapShard, type StageMap } from "./map/map-shard.ts";
+import { MapShard, mapCounterHelp, type StageMap } from "./map/map-shard.ts";
 import { MapSlab } from "./map/map-slab.ts";
 import { openMapStore } from "./map/map-store.ts";
 import type { Membership } from "./membership.ts";
@@ -93,6 +94,8 @@ export class ShardOpener {
   readonly time: StoreTime;
   readonly hangs: HangWatch;
   readonly sender: LogSender;
+  /** One set for all map shards: it does not go back when a database is dropped. */
+  readonly mapCounters = createCounters(mapCounterHelp);
   readonly #parts: ShardOpenerParts;
   readonly #entries: OpenEntries;
   /** The database of each shard whose folder was asked for, and not removed. */
@@ -159,7 +162,13 @@ export class ShardOpener {
       };
       const replica = { stage, loadWriters: () => WriterTable.open(store) };
       const room = new MapRoom(member, database.name);
-      const map: MapShard = new MapShard(makeSlab(kv, left), room, isLocal ? undefined : replica);
+      const slab = makeSlab(kv, left);
+      const map: MapShard = new MapShard(
+        slab,
+        room,
+        this.mapCounters,
+        isLocal ? undefined : replica,
+      );
       closer.own(map);
       await map.load();
       const shard = this.#makeShard(dir, store, map);

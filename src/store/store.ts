@@ -114,8 +114,8 @@ export class LocalStore implements Store {
   readonly readAhead: ReadAhead;
   readonly openSlabs: OpenSlabs;
   readonly slabCounters = createCounters(slabCounterHelp);
-  /** Counters of those who read slabs. */
-  readonly reading: Readonly<Record<"cache" | "blocks" | "slabs" | "open", object>>;
+  /** Counters of those who read slabs, and of map shards. */
+  readonly partCounters: Readonly<Record<"cache" | "blocks" | "slabs" | "open" | "maps", object>>;
   readonly evidence: EvidenceRouter;
   readonly operator: Operator;
   readonly #settings: StoreSettings;
@@ -157,12 +157,6 @@ export class LocalStore implements Store {
     const checkpoint = this.#groups.checkpointPolicy(settings.checkpoint);
     this.#checkpointer = new Checkpointer(checkpoint, components);
     const reader = new BlockReader({ cache: this.blockCache, disk, quarantineDir, logger });
-    this.reading = {
-      cache: this.blockCache.counters,
-      blocks: reader.counters,
-      slabs: this.slabCounters,
-      open: this.openSlabs.counters,
-    };
     const opener = new ShardOpener({
       reader,
       dir,
@@ -180,6 +174,13 @@ export class LocalStore implements Store {
       phase: (name) => components.phase?.(name),
       onFailure: (error) => this.#fail(error),
     });
+    this.partCounters = {
+      cache: this.blockCache.counters,
+      blocks: reader.counters,
+      slabs: this.slabCounters,
+      open: this.openSlabs.counters,
+      maps: opener.mapCounters,
+    };
     const onMoved = ({ ordinal, appliedUs }: ShardSource, tailUs: number): void => {
       this.#interest.mayHaveMatched(ordinal, appliedUs);
       for (const subscriber of this.#subscribers) subscriber.moved(ordinal, tailUs);

@@ -66,7 +66,7 @@ function readySources(view: Viewed, ready: ReadyParts): MetricSource[] {
     ...optionalCounters("cluster_raft", ready.member?.host.counters),
     { kind: "counters", room: "log", counters: log.counters },
     { kind: "counters", room: "store", counters: store.counters },
-    ...Object.values(store.reading).flatMap((counters) => optionalCounters("store", counters)),
+    ...Object.values(store.partCounters).flatMap((counters) => optionalCounters("store", counters)),
     {
       kind: "histogram",
       name: "log_sync_duration_seconds",

@@ -12,7 +12,6 @@ import {
   type Cancel,
   type CodedError,
   type Counters,
-  createCounters,
   isCodedError,
   Queue,
   toError,
@@ -69,11 +68,13 @@ import type { Row, Version } from "./value.ts";
 import { MapWatches } from "./watches.ts";
 
 export const mapCounterHelp = {
-  keysWritten: "keys put or deleted",
+  keysWritten: "keys of maps put or deleted, replayed ones included",
   conflicts: "transactions that had to start again",
   transactionsRefused: "transactions and their writes refused because too much was under way",
-  guardsFailed: "writes refused because a guard did not hold",
+  guardsFailed: "writes to maps refused because a guard did not hold",
 };
+
+export type MapCounters = Counters<typeof mapCounterHelp>;
 
 /** Copies the rows of another replica into a new slab; `settle` removes the old one. */
 export type StageMap = (
@@ -90,7 +91,8 @@ export type MapReplicaParts = {
 };
 
 export class MapShard implements MapShardFace, ShardMachine, MapReplica {
-  readonly counters: Counters<typeof mapCounterHelp> = createCounters(mapCounterHelp);
+  /** Of all map shards of its store. */
+  readonly counters: MapCounters;
   readonly room: MapRoom;
   /** Another one once its rows were copied from another replica. */
   #slab: MapSlab;
@@ -115,7 +117,8 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
   #pumping = false;
   #shard: Shard | undefined;
 
-  constructor(slab: MapSlab, room: MapRoom, replica?: MapReplicaParts) {
+  constructor(slab: MapSlab, room: MapRoom, counters: MapCounters, replica?: MapReplicaParts) {
+    this.counters = counters;
     this.room = room;
     this.#slab = slab;
     this.#replica = replica;

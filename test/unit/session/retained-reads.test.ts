@@ -152,6 +152,15 @@ test("searches go two at a time, hold up no other read, and end with their clien
   expect(searchCount()).toBe(4);
 });
 
+test("a page that is cut is counted, a full one is not", async () => {
+  const { world, reader, goOn } = await startSearches();
+  goOn();
+  await reader("d/+");
+  expect(world.sessions.counters.retainedPagesCut).toBe(0);
+  await reader("d/+/+/#");
+  expect(world.sessions.counters.retainedPagesCut).toBe(1);
+});
+
 test("a device below one of 100 first levels is found in a few trips, also in a new one", async () => {
   const world = await World.start({ machineSeed: 1 });
   const retain = (to: string) => world.publish("p", to, to, { retain: true });
