@@ -55,7 +55,7 @@ export class Closing {
       await this.commit(session);
       const { clientId, epoch } = session;
       await this.#options.context.largeSessions.run(clientId, async () => {
-        const stored = await readSessionOf(this.#shard(clientId), clientId, epoch);
+        const stored = await readSessionOf(this.#options.context, clientId, epoch);
         if (stored === undefined) return;
         await this.#remove(stored, { fireWill: isLost, isUnasked: isLost && session.expiryS > 0 });
       });
@@ -94,6 +94,7 @@ export class Closing {
       isUnasked,
       dropsWill: !fireWill,
       store: context.store,
+      listings: context.listings,
       interest: interestOf(context, clientId),
       groups: context.groups,
       writer: this.#writer(clientId),

@@ -28,7 +28,8 @@ import {
 } from "./core/records.ts";
 import { sharedTopicFilter } from "./groups/member.ts";
 import { groupPrefix, keyLevel, sessionKeys, sessionPrefix, subscriptionPrefix } from "./keys.ts";
-import { inFlightOf, listRows } from "./stored-session.ts";
+import { listAll } from "./listing.ts";
+import { inFlightOf } from "./stored-session.ts";
 import type { HasUnread, Want } from "./unread.ts";
 
 /** Rows of one turn: clients are served between them. */
@@ -130,7 +131,12 @@ async function* readersOf(
     return;
   }
   for (const clientId of clientIds) {
-    const [entries, filters] = await listRows(store.state(clientId), sessionKeys(clientId));
+    const [shard, { prefix, subPrefix }] = [store.state(clientId), sessionKeys(clientId)];
+    // One at a time, so in no line: space is not freed behind a fleet that comes back.
+    const [entries, filters] = await Promise.all([
+      listAll(shard, prefix),
+      listAll(shard, subPrefix),
+    ]);
     // It has ended meanwhile.
     if (entries.length === 0) continue;
     yield { kind: "sessions", client: keyLevel(clientId), entries, filters };

@@ -13,6 +13,7 @@ import type { UnackedCopies } from "./core/unacked-copies.ts";
 import type { Groups } from "./groups/member.ts";
 import type { SessionTable } from "./inspect/table.ts";
 import type { LargeSessions } from "./large-sessions.ts";
+import type { SessionListings } from "./listing.ts";
 import type { RetainedStore } from "./retained.ts";
 import type { RetainedPace } from "./retained-pace.ts";
 import type { SessionCounters, SessionSettings } from "./settings.ts";
@@ -36,6 +37,7 @@ export type SessionContext = {
   readonly bodies: RecentBodies;
   readonly trimPlaces: TrimPlaces;
   readonly retainedPace: RetainedPace;
+  readonly listings: SessionListings;
   readonly largeSessions: LargeSessions;
   /** Whether in-flight records may share rows. */
   readonly bundles: () => boolean;

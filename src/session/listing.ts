@@ -15,26 +15,26 @@ const firstPageBounds = { ...pageBounds, bytesMax: 32 * 1024 };
 /** A window of copies, as read, decoded and sent again: four at a time in a shard. */
 const restBytes = 4 * mapPageBytesMax;
 
-const restLines = new WeakMap<MapShard, ReadLine<MapEntry[]>>();
-
-/** From now on `listSession` has a line in each of these. */
-export function lineUpListings(
-  shards: readonly MapShard[],
-  counters: { retainedReadsHeld: number },
-): void {
-  for (const shard of shards) restLines.set(shard, new ReadLine(counters));
-}
-
 /**
- * As `listAll`, of the rows of one session. Those with more than a small page, as of copies of
- * retained messages, are read a few at a time (docs/decisions/196-retained-pace.md).
+ * Lists the rows of sessions for a node. Those with more than a small page, as of copies of retained
+ * messages, are read a few at a time in each shard (docs/decisions/196-retained-pace.md).
  */
-export async function listSession(shard: MapShard, prefix: string): Promise<MapEntry[]> {
-  const first = await shard.list(prefix, firstPageBounds);
-  if (!isFullPage(first, firstPageBounds)) return first;
-  const run = () => listAll(shard, prefix, first.at(-1)?.key);
-  const rest = restLines.get(shard)?.add({ sizeBytes: restBytes, waiters: new Set(), run });
-  return [...first, ...(await (rest ?? run()))];
+export class SessionListings {
+  readonly #counters: { retainedReadsHeld: number };
+  readonly #restLines = new Map<MapShard, ReadLine<MapEntry[]>>();
+
+  constructor(counters: { retainedReadsHeld: number }) {
+    this.#counters = counters;
+  }
+
+  /** As `listAll`, of the rows of one session. */
+  async list(shard: MapShard, prefix: string): Promise<MapEntry[]> {
+    const first = await shard.list(prefix, firstPageBounds);
+    if (!isFullPage(first, firstPageBounds)) return first;
+    const line = this.#restLines.getOrInsertComputed(shard, () => new ReadLine(this.#counters));
+    const run = () => listAll(shard, prefix, first.at(-1)?.key);
+    return [...first, ...(await line.add({ sizeBytes: restBytes, waiters: new Set(), run }))];
+  }
 }
 
 export async function listAll(

@@ -11,7 +11,6 @@ import type { SessionContext } from "./context.ts";
 import type { DurableSession } from "./durable.ts";
 import { mayBeOwed } from "./inspect/entry.ts";
 import { gentleSlices } from "./inspect/turns.ts";
-import { lineUpListings } from "./listing.ts";
 import {
   readKnownSession,
   readSessionOf,
@@ -30,7 +29,6 @@ export class SessionLookUp {
   constructor(context: SessionContext) {
     this.#context = context;
     this.#survey = new ClaimSurvey(context);
-    lineUpListings(context.store.stateShards, context.counters);
   }
 
   /** Nothing has to be read to know that this client has no durable session. */
@@ -56,12 +54,12 @@ export class SessionLookUp {
 
   /** REQUIRES: the client's turn at the turnstile. */
   read(clientId: string): Promise<StoredSession | undefined> {
-    const { store, table } = this.#context;
-    const shard = store.state(clientId);
+    const { table } = this.#context;
     const entry = table.get(clientId);
-    if (!this.#isTableWhole() || entry === undefined) return readStoredSession(shard, clientId);
+    if (!this.#isTableWhole() || entry === undefined)
+      return readStoredSession(this.#context, clientId);
     const bare = table.takeBare(clientId) ? (["closed"] as const) : undefined;
-    return readKnownSession(shard, clientId, { filters: entry.listFilters(), bare });
+    return readKnownSession(this.#context, clientId, { filters: entry.listFilters(), bare });
   }
 
   /**
@@ -69,16 +67,15 @@ export class SessionLookUp {
    * its fence. REQUIRES: as `read`. @throws as `readSessionOf`.
    */
   readStopped(session: DurableSession, epoch: number): Promise<StoredSession | undefined> {
-    const { store, table } = this.#context;
+    const { table } = this.#context;
     const { clientId, will } = session;
-    const shard = store.state(clientId);
     const entry = table.get(clientId);
     if (!this.#isTableWhole() || entry === undefined || epoch !== session.epoch) {
-      return readSessionOf(shard, clientId, epoch);
+      return readSessionOf(this.#context, clientId, epoch);
     }
     const rows = will === undefined ? [] : (["will"] as const);
     const bare = session.isBare ? rows : undefined;
-    return readKnownSession(shard, clientId, { filters: entry.listFilters(), bare });
+    return readKnownSession(this.#context, clientId, { filters: entry.listFilters(), bare });
   }
 
   /** See `Sessions.listMaybeOwed`. */

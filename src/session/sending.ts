@@ -15,6 +15,7 @@ import type { IdSource } from "./core/packet-ids.ts";
 import { eventOfResult } from "./core/plain-sender.ts";
 import { TrimPlaces } from "./core/trim-places.ts";
 import { UnackedCopies } from "./core/unacked-copies.ts";
+import { SessionListings } from "./listing.ts";
 import { RetainedPace } from "./retained-pace.ts";
 
 export const quotaExceeded = 0x97;
@@ -33,7 +34,13 @@ export interface SendingHost {
 
 type Totals = Pick<
   SessionContext,
-  "memoryQueues" | "unackedCopies" | "inFlightTotal" | "bodies" | "trimPlaces" | "retainedPace"
+  | "memoryQueues"
+  | "unackedCopies"
+  | "inFlightTotal"
+  | "bodies"
+  | "trimPlaces"
+  | "retainedPace"
+  | "listings"
 >;
 
 /** The bounds of what all sessions of a node have under way, or waiting. */
@@ -50,6 +57,7 @@ export function createTotals({
     bodies: new RecentBodies(settings.recentBodyBytesMax, counters),
     trimPlaces: new TrimPlaces(settings.backlogMax, counters),
     retainedPace: new RetainedPace({ settings, clock, counters, logger }),
+    listings: new SessionListings(counters),
   };
 }
 

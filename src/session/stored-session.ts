@@ -53,7 +53,7 @@ import {
   sendNumberOfKey,
   sessionKeys,
 } from "./keys.ts";
-import { eachEntry, listAll, listSession } from "./listing.ts";
+import { eachEntry, listAll, type SessionListings } from "./listing.ts";
 import type { CollectedJobs } from "./retained-jobs.ts";
 import type { BuiltWrites, StateWrite, StateWriter } from "./state-writer.ts";
 
@@ -95,16 +95,20 @@ export type ChangedState = {
   readonly cursor: CursorRecord;
 };
 
+/** Where sessions are read, and in which lines. */
+type SessionSource = { readonly store: Store; readonly listings: SessionListings };
+
 /** Undefined when there is no durable session of this client. */
 export async function readStoredSession(
-  shard: MapShard,
+  { store, listings }: SessionSource,
   clientId: string,
 ): Promise<StoredSession | undefined> {
+  const shard = store.state(clientId);
   const keys = sessionKeys(clientId);
   // Most clients have none: one key, which is remembered as absent, costs far less than a listing.
   if ((await shard.get(keys.claim)) === undefined) return undefined;
   for (let knownUs = shard.appliedUs; ;) {
-    const [entries, subEntries] = await listRows(shard, keys);
+    const [entries, subEntries] = await listRows(listings, shard, keys);
     const stored = sessionIn(keys, entries, subEntries);
     if (stored === undefined || (stored.closed === undefined && !stored.ids?.exact)) return stored;
     // A last word or an order. Said while the rows were listed, it may be there without all of it.
@@ -117,8 +121,12 @@ export async function readStoredSession(
 }
 
 /** Its own, and those of its subscriptions. */
-export function listRows(shard: MapShard, keys: SessionKeys): Promise<[MapEntry[], MapEntry[]]> {
-  return Promise.all([listSession(shard, keys.prefix), listAll(shard, keys.subPrefix)]);
+function listRows(
+  listings: SessionListings,
+  shard: MapShard,
+  keys: SessionKeys,
+): Promise<[MapEntry[], MapEntry[]]> {
+  return Promise.all([listings.list(shard, keys.prefix), listAll(shard, keys.subPrefix)]);
 }
 
 /**
@@ -127,11 +135,11 @@ export function listRows(shard: MapShard, keys: SessionKeys): Promise<[MapEntry[
  * @throws STORE_GUARD_FAILED when another node has claimed the session since.
  */
 export async function readSessionOf(
-  shard: MapShard,
+  source: SessionSource,
   clientId: string,
   epoch: number,
 ): Promise<StoredSession | undefined> {
-  const stored = await readStoredSession(shard, clientId);
+  const stored = await readStoredSession(source, clientId);
   if (stored === undefined || stored.epoch === epoch) return stored;
   throw storeErrors.guardFailed({ key: stored.keys.claim });
 }
@@ -144,14 +152,15 @@ export type BareRow = "closed" | "will";
  * REQUIRES: it has these filters, and nobody writes to it.
  */
 export async function readKnownSession(
-  shard: MapShard,
+  { store, listings }: SessionSource,
   clientId: string,
   known: { readonly filters: readonly string[]; readonly bare: readonly BareRow[] | undefined },
 ): Promise<StoredSession | undefined> {
+  const shard = store.state(clientId);
   const keys = sessionKeys(clientId);
   const own =
     known.bare === undefined
-      ? listSession(shard, keys.prefix)
+      ? listings.list(shard, keys.prefix)
       : getAll(shard, [keys.claim, keys.cursor, keys.ids, ...known.bare.map((row) => keys[row])]);
   const subKeys = known.filters.map((filter) => keys.sub(filter)).sort();
   const subs =
@@ -221,6 +230,7 @@ export type Removal = {
   /** Its will is not to be published, also where the removal is finished after a crash. */
   readonly dropsWill: boolean;
   readonly store: Store;
+  readonly listings: SessionListings;
   readonly interest: Interest;
   readonly groups: Pick<Groups, "release">;
   readonly writer: StateWriter;
@@ -244,7 +254,7 @@ export async function removeStoredSession(removal: Removal): Promise<number> {
   if (marksFirst && !removing) await mark();
   // Until the mark its owner may have gone on, at another node.
   if (isShared && closed === undefined) {
-    allKeys = (await listRows(writer.shard, keys)).flat().map(({ key }) => key);
+    allKeys = (await listRows(removal.listings, writer.shard, keys)).flat().map(({ key }) => key);
   }
   // The will goes with the last ones: until then it may have to be published.
   const single = new Set([keys.claim, keys.closed, keys.live, keys.will]);

@@ -321,7 +321,7 @@ export class SessionTimers {
     const { closing, isConnected } = this.#options;
     return this.#inTurn(clientId, async () => {
       if (this.#stopped || isConnected(clientId)) return;
-      const stored = await readStoredSession(shard, clientId);
+      const stored = await readStoredSession(this.#options.context, clientId);
       if (stored === undefined) return;
       // Closed since: it has its deadline.
       if (stored.closed !== undefined && stored.closed.dueUs !== 0) return;

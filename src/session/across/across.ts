@@ -212,7 +212,7 @@ export class Across {
     const fenced = await claiming.fence({ keys, epoch, claim: { ...claim, incarnation, owner } });
     this.#closeUnlessClaimed(clientId, fenced);
     await this.#fencePuts(clientId);
-    return readSessionOf(context.store.state(clientId), clientId, fenced);
+    return readSessionOf(context, clientId, fenced);
   }
 
   /** Retained messages that the former owner has under way are put no more, in whatever shard. */
@@ -362,8 +362,7 @@ export class Across {
 
   /** Undefined too where it is damaged: that is told when its client is admitted. */
   #read(clientId: string): Promise<StoredSession | undefined> {
-    const shard = this.#parts.context.store.state(clientId);
-    return readStoredSession(shard, clientId).catch((error: unknown) => {
+    return readStoredSession(this.#parts.context, clientId).catch((error: unknown) => {
       if (!isCodedError(error) || error.kind !== "corrupt") throw error;
       return undefined;
     });

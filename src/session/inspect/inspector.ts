@@ -559,7 +559,7 @@ export class Inspector implements SessionInspector {
   }
 
   #read(clientId: string): Promise<StoredSession | undefined> {
-    return readStoredSession(this.#parts.context.store.state(clientId), clientId);
+    return readStoredSession(this.#parts.context, clientId);
   }
 
   #write(clientId: string, build: () => BuiltWrites): Promise<number> {

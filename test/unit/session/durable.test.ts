@@ -1,5 +1,6 @@
 import { describe, expect, test } from "vitest";
 import type { DurableSession } from "../../../src/session/durable.ts";
+import { SessionListings } from "../../../src/session/listing.ts";
 import { readStoredSession } from "../../../src/session/stored-session.ts";
 import { World } from "../../support/session-world.ts";
 
@@ -377,7 +378,14 @@ describe("checkpoints", () => {
       for (let n = 0; n < count; n++) await world.publish("p", "t", "open");
     };
     const records = async () =>
-      (await world.clock.complete(readStoredSession(world.store.state("s"), "s")))?.inFlight;
+      (
+        await world.clock.complete(
+          readStoredSession(
+            { store: world.store, listings: new SessionListings(world.sessions.counters) },
+            "s",
+          ),
+        )
+      )?.inFlight;
     await publishAll(10);
     await world.advance(1000);
     expect(await records()).toHaveLength(10);
