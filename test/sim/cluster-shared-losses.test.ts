@@ -1,12 +1,11 @@
 // What the dealer of a shared group gives up is told, on simulated machines (docs/decisions/096).
 
-import { afterEach, beforeEach, expect, test } from "vitest";
+import { beforeEach, expect, test } from "vitest";
 import { InsideFace } from "../../src/node/embed/inside.ts";
-import type { Qos, SessionRegistry } from "../../src/session/index.ts";
-import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
+import type { Qos } from "../../src/session/index.ts";
+import { group, sessionsAt, startGroupCluster } from "../support/group-cluster.ts";
+import type { MqttCluster, MqttMachine } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
-
-const group = "$share/g/t";
 
 let cluster: MqttCluster;
 let dealer: MqttMachine;
@@ -14,19 +13,12 @@ let near: MqttMachine;
 let far: MqttMachine;
 
 beforeEach(async () => {
-  cluster = new MqttCluster("group-losses", { mqtt: { restartGrace: "8s" } });
-  await cluster.start();
-  await cluster.clock.advance(3_000);
-  dealer = cluster.leaderOf(group)!;
-  [near, far] = cluster.machines.filter((one) => one !== dealer) as [MqttMachine, MqttMachine];
+  ({ cluster, dealer, near, far } = await startGroupCluster("group-losses", "8s"));
   const away = await SimClient.connect(near, "away");
   await away.ask(subscribePacket(group, 2), "suback");
   away.drop();
   await cluster.clock.advance(1_000);
 });
-afterEach(() => cluster.end());
-
-const sessionsAt = (machine: MqttMachine) => machine.parts!.broker!.sessions as SessionRegistry;
 
 function loopAt({ parts, clock }: MqttMachine, qos: Qos) {
   const { node } = parts!.member!.channel;

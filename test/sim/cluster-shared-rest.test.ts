@@ -1,12 +1,10 @@
 // Shared groups of a cluster to which nothing happens, on simulated machines (docs/decisions/197).
 
-import { afterEach, beforeEach, expect, test, vi } from "vitest";
+import { beforeEach, expect, test, vi } from "vitest";
 import { claimGroup } from "../../src/session/dealing/group-life.ts";
-import type { SessionRegistry } from "../../src/session/index.ts";
-import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
+import { group, sessionsAt, startGroupCluster } from "../support/group-cluster.ts";
+import type { MqttCluster, MqttMachine } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
-
-const group = "$share/g/t";
 
 let cluster: MqttCluster;
 let dealer: MqttMachine;
@@ -14,15 +12,9 @@ let near: MqttMachine;
 let far: MqttMachine;
 
 beforeEach(async () => {
-  cluster = new MqttCluster("resting-groups", { mqtt: { restartGrace: "2s" } });
-  await cluster.start();
-  await cluster.clock.advance(3_000);
-  dealer = cluster.leaderOf(group)!;
-  [near, far] = cluster.machines.filter((one) => one !== dealer) as [MqttMachine, MqttMachine];
+  ({ cluster, dealer, near, far } = await startGroupCluster("resting-groups", "2s"));
 });
-afterEach(() => cluster.end());
 
-const sessionsAt = (machine: MqttMachine) => machine.parts!.broker!.sessions as SessionRegistry;
 const shownAt = (at: MqttMachine) => sessionsAt(at).sharedGroups.list({}, { countMax: 1 }).groups;
 const until = (done: () => boolean) => cluster.clock.runUntil(done, 40_000);
 

@@ -1,18 +1,18 @@
 // Shared groups with durable members at several nodes, on simulated machines (docs/decisions/096).
 
-import { afterEach, beforeEach, expect, onTestFinished, test, vi } from "vitest";
+import { beforeEach, expect, onTestFinished, test, vi } from "vitest";
 import { sleep } from "../../src/base/index.ts";
 import { Rights } from "../../src/broker/access.ts";
 import type { ConnectPacket } from "../../src/mqtt/index.ts";
 import { InsideFace } from "../../src/node/embed/inside.ts";
 import { decodeAssigned, encodeAssigned } from "../../src/session/core/records.ts";
-import type { Qos, SessionRegistry } from "../../src/session/index.ts";
+import type { Qos } from "../../src/session/index.ts";
 import { groupKeys, sessionKeys } from "../../src/session/keys.ts";
 import { storeError } from "../support/fake-store.ts";
-import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
+import { group, sessionsAt, startGroupCluster } from "../support/group-cluster.ts";
+import type { MqttCluster, MqttMachine } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
 
-const group = "$share/g/t";
 const inMemory = { cleanStart: true, properties: {} } as const;
 
 let cluster: MqttCluster;
@@ -25,16 +25,10 @@ let writer: SimClient;
 let published: string[];
 
 beforeEach(async () => {
-  cluster = new MqttCluster("shared", { mqtt: { restartGrace: "8s" } });
-  await cluster.start();
-  // Leaderships are spread.
-  await cluster.clock.advance(3_000);
-  dealer = cluster.leaderOf(group)!;
-  [near, far] = cluster.machines.filter((one) => one !== dealer) as [MqttMachine, MqttMachine];
+  ({ cluster, dealer, near, far } = await startGroupCluster("shared", "8s"));
   writer = await SimClient.connect(near, "writer", inMemory);
   published = [];
 });
-afterEach(() => cluster.end());
 
 async function join(at: MqttMachine, id: string, qos: Qos, more: Partial<ConnectPacket> = {}) {
   const client = await SimClient.connect(at, id, more);
@@ -58,7 +52,6 @@ async function publish(count: number, qos: 1 | 2 = 2): Promise<void> {
 
 const got = (...clients: SimClient[]) => clients.flatMap((client) => client.payloads("t"));
 const until = (done: () => boolean) => cluster.clock.runUntil(done, 40_000);
-const sessionsAt = (machine: MqttMachine) => machine.parts!.broker!.sessions as SessionRegistry;
 const groupsAt = (at: MqttMachine) => sessionsAt(at).sharedGroups.list({}, { countMax: 9 }).groups;
 
 async function expectEachOnce(...clients: SimClient[]): Promise<void> {
