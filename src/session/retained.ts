@@ -71,6 +71,8 @@ export type RetainedOptions = PutOwners & {
     retainedPagesDropped: number;
     retainedWaitsOver: number;
     retainedReadsHeld: number;
+    retainedLevelsFull: number;
+    retainedPagesCut: number;
   };
 };
 
@@ -147,6 +149,7 @@ export class RetainedStore implements Retained {
   readonly #store: Store;
   readonly #nowUs: () => number;
   readonly #onCorrupt: (key: string, error: CodedError) => void;
+  readonly #counters: RetainedOptions["counters"];
   readonly #pages: Lru<KeptPage>;
   /** Pages that are being read. */
   readonly #reading = new Map<string, Reading>();
@@ -172,6 +175,7 @@ export class RetainedStore implements Retained {
     this.#store = store;
     this.#nowUs = () => options.clock.wallUs();
     this.#onCorrupt = options.onCorrupt;
+    this.#counters = options.counters;
     this.ahead = new PutsAhead(store, options);
     this.owned = new OwnedPuts(options);
     this.held = new HeldPages(options.settings.retainedHeldBytesMax, options.counters);
@@ -185,7 +189,9 @@ export class RetainedStore implements Retained {
       this.#revisions.set(shard.number, new RetainedRevisions(shard, options.counters));
       this.#branches.set(
         shard.number,
-        new RetainedBranches(shard, (reason) => options.onUnlisted?.(shard.number, reason)),
+        new RetainedBranches(shard, options.counters, (reason) =>
+          options.onUnlisted?.(shard.number, reason),
+        ),
       );
     }
   }
@@ -368,11 +374,13 @@ export class RetainedStore implements Retained {
     const { index, topic } = parsePosition(after);
     const afterKey = topic === undefined ? {} : { afterKey: retainedPrefix + topic };
     const page = { countMax, bytesMax: mapPageBytesMax, vainRowsMax: vainRowsMax[by], ...afterKey };
-    const found = await shard.match(retainedPrefix, filter, page);
+    const plusWords = this.#branches.get(shard.number)?.plusWords(filter);
+    const found = await shard.match(retainedPrefix, filter, { ...page, plusWords });
     const entries = this.#live(shard, found.entries, index);
     if (found.nextAfterKey !== undefined) {
       const nextTopic = found.nextAfterKey.slice(retainedPrefix.length);
       const isCut = !isFullPage(found.entries, page);
+      if (isCut) this.#counters.retainedPagesCut++;
       return { entries, next: formatPosition(index, nextTopic), isCut };
     }
     const isLast = index + 1 >= shards.length;
