@@ -496,8 +496,9 @@ export interface SessionInspector {
    */
   purge(query: SessionQuery, request: ChangeRequest): Promise<SessionsChanged>;
   /**
-   * What waits in these shards is passed over, and counted as lost to each session. But for those that
-   * another node serves, if it is reached. @throws the first failure, when all others are done.
+   * What waits in these shards is passed over, and counted as lost to each session, and at a node by
+   * itself to each shared group. But for sessions that another node serves, if it is reached.
+   * @throws the first failure, when all others are done.
    */
   giveUp(shards: readonly number[]): Promise<void>;
   /**

@@ -6,10 +6,12 @@
 // - Nothing is dealt from here before the group's claim is durable.
 // - After an end without notice everything up to the durable "may have been sent" counts as sent.
 // - Records come in the order of dealing: the last one stands for a cursor that was cut off.
+// - While it rests it has no reader: the cursor and the last matches of its filter say what waits.
 
 import { type CodedError, isCodedError, sleep } from "../../base/index.ts";
 import type {
   DeliverableTtv,
+  FilterRow,
   MapWrite,
   MissedReport,
   Positions,
@@ -46,6 +48,8 @@ export type DealOutcome = "taken" | "wait" | "refused";
 export interface GroupHost {
   /** Older messages come first: nothing new is taken now. */
   readonly isBusy: boolean;
+  /** Nobody could take a message: reading does not begin. */
+  readonly isAway?: boolean;
   deal(message: DeliverableTtv, assignment: Assignment, inDoubt: boolean): DealOutcome;
   returned(assignment: Assignment): void;
   unsure(assignment: Assignment): void;
@@ -88,6 +92,8 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   #dropped: number;
   #epoch: number | undefined;
   #subscriber: Subscriber<undefined> | undefined;
+  /** Of its filter, which its group or its reader keeps until `close`. A list asks all groups. */
+  #row: FilterRow | undefined;
   #atTail = new Set<number>();
   #cursorChanged = false;
   #waits = false;
@@ -135,16 +141,21 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
 
   /** Messages wait to be dealt that have not expired; an upper bound. */
   get hasWaiting(): boolean {
-    if (this.isDrained) return false;
+    return !this.isDrained && this.#mayWaitIn(this.#context.store.logShards);
+  }
+
+  #mayWaitIn(shards: readonly number[]): boolean {
     const { store, clock } = this.#context;
     const nowUs = clock.wallUs();
-    return store.logShards.some((shard) => {
+    if (!this.#closed) this.#row ??= store.interest.rowOf(this.#filter);
+    const filter = this.#row ?? this.#filter;
+    return shards.some((shard) => {
       const when = { afterUs: this.#cursor.get(shard) ?? 0, nowUs };
-      return store.interest.mayWait(this.#filter, shard, when) ?? true;
+      return store.interest.mayWait(filter, shard, when) ?? true;
     });
   }
 
-  /** Nothing that matches is left to be dealt. */
+  /** Nothing that matches is left to be dealt. Only a reader finds that out. */
   get isDrained(): boolean {
     // A shard that waits for another database has left the tail without an offer.
     if (this.#subscriber?.atTail === false) return false;
@@ -192,14 +203,40 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     }
   }
 
-  /** The store serves: reading may begin. */
+  /** The store serves: reading may begin, or go on behind a rest. */
   begin(): void {
-    if (this.#closed || this.#subscriber !== undefined || this.#epoch === undefined) return;
+    if (this.#closed || this.#epoch === undefined || this.#host.isAway === true) return;
+    this.#subscriber ??= this.#subscribe();
+  }
+
+  /** Reads nothing until `begin`. REQUIRES: not within an offer. */
+  rest(): void {
+    if (this.#closed) return;
+    this.#adoptPositions();
+    this.#subscriber?.close();
+    this.#subscriber = undefined;
+    this.#atTail.clear();
+    this.#waits = false;
+  }
+
+  /**
+   * Counts what waits in these shards as lost, and resolves when that is written. One that reads
+   * does so too: it may rest by the time that they go.
+   */
+  async giveUp(shards: readonly number[]): Promise<void> {
+    if (this.#closed || !this.#mayWaitIn(shards)) return;
+    const reader = this.#subscriber ?? this.#subscribe();
+    reader.giveUp(shards);
+    if (reader !== this.#subscriber) reader.close();
+    await this.#checkpointer.flush(this);
+  }
+
+  #subscribe(): Subscriber<undefined> {
     const positions = new Map(this.#cursor);
     const start = positions;
     const filters = [{ filter: this.#filter, start, context: undefined }];
     const { store } = this.#context;
-    this.#subscriber = store.subscribe({
+    return store.subscribe({
       filters,
       positions,
       port: this,
@@ -224,6 +261,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     if (this.#closed) return;
     this.#adoptPositions();
     this.#closed = true;
+    this.#row = undefined;
     this.#subscriber?.close();
     this.#checkpointer.forget(this);
   }

@@ -3,7 +3,8 @@
 // While a durable session is a member at QoS 1 or 2 the group is durable: messages come through its
 // cursor (group-store.ts) and wait for the first member to return. Otherwise it is live: messages come
 // straight from their publishers, and go to who is connected. What a member that left had not finished
-// is dealt again first; at QoS 2 what was half delivered never is (4.8.2).
+// is dealt again first; at QoS 2 what was half delivered never is (4.8.2). It reads only while
+// somebody is connected (docs/decisions/199-groups-that-are-away.md).
 //
 // A group whose last durable member has gone stays durable until its backlog is dealt, if somebody is
 // connected to take it; without anybody the backlog goes, as with UNSUBSCRIBE. What members still hold
@@ -240,6 +241,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
       const everything = { noLocal: false, retainAsPublished: true, retainHandling: 2 } as const;
       const own = { filter: this.filter, qos: 2, identifier: 0, ...everything } as const;
       this.#context.live.set(this, own);
+      this.#stored?.begin();
     }
     this.ready();
   }
@@ -254,6 +256,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     this.#returned.dropLive();
     this.#returned.dropBodies();
     this.#endIfOver();
+    // It rests behind this turn: a member may leave in the middle of an offer.
+    if (this.#stored !== undefined) this.ready();
   }
 
   freed(): boolean {
@@ -279,6 +283,10 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
 
   get isBusy(): boolean {
     return this.#returned.size > 0 || this.#closed;
+  }
+
+  get isAway(): boolean {
+    return this.#connected.size === 0;
   }
 
   /** From the cursor. */
@@ -428,6 +436,11 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     this.#untoldCount = 0;
   }
 
+  /** As `Groups.giveUp`. */
+  async giveUp(shards: readonly number[]): Promise<void> {
+    await this.#stored?.giveUp(shards);
+  }
+
   /** One message that no member will get. */
   dropped(): void {
     this.#context.counters.groupMessagesDropped++;
@@ -468,7 +481,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
       if (!this.#dealReturned(next)) return this.#returned.putBack(next);
       if (next.assignment === undefined) this.#context.counters.memoryQueueTaken++;
     }
-    if (this.#returned.size === 0) this.#stored?.wake();
+    if (this.isAway) this.#stored?.rest();
+    else if (this.#returned.size === 0) this.#stored?.wake();
     this.#endIfOver();
   }
 

@@ -33,8 +33,8 @@ export interface NodeGroups extends Groups, GroupsOfNode {
 /** A client can be refused a thousand times with each packet. */
 const fullToldEveryMs = 60_000;
 
-/** Groups that a start works on at a time: those that it mends or removes share their syncs. */
-const loadingMax = 256;
+/** Groups that a start or a drop works on at a time: those that are written share their syncs. */
+const roundGroupsMax = 256;
 
 /** How many groups may be kept for durable sessions (decision 194). */
 export class GroupLimit {
@@ -121,6 +121,14 @@ export class SharedGroups implements NodeGroups {
 
   created(filter: string): Promise<void> {
     return this.#groups.get(filter)?.created ?? Promise.resolve();
+  }
+
+  async giveUp(shards: readonly number[]): Promise<void> {
+    const failures = await inRounds([...this.#groups.keys()], async (name) =>
+      this.#groups.get(name)?.giveUp(shards).catch(toError),
+    );
+    const failure = failures.find((one) => one !== undefined);
+    if (failure !== undefined) throw failure;
   }
 
   list(query: GroupQuery, page: PageRequest): GroupPage {
@@ -272,8 +280,8 @@ async function inRounds<T>(
   work: (name: string) => Promise<T>,
 ): Promise<T[]> {
   const results: T[] = [];
-  for (let at = 0; at < names.length; at += loadingMax) {
-    results.push(...(await Promise.all(names.slice(at, at + loadingMax).map(work))));
+  for (let at = 0; at < names.length; at += roundGroupsMax) {
+    results.push(...(await Promise.all(names.slice(at, at + roundGroupsMax).map(work))));
   }
   return results;
 }

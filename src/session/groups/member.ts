@@ -56,6 +56,11 @@ export interface Groups {
   removeInterest(clientId: string, filter: string): void;
   /** At a node by itself: the removal of the rows of a group that has ended, while it lasts. */
   removal?(filter: string): Promise<void> | undefined;
+  /**
+   * At a node by itself, before these shards go: groups count what they lose there. Resolves when
+   * that is written. A dealer always reads, and hears it from the store.
+   */
+  giveUp?(shards: readonly number[]): Promise<void>;
   /** Resolves when what `addInterest` made is durable. */
   created(filter: string): Promise<void>;
   /**

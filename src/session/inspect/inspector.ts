@@ -4,7 +4,7 @@
 // Every change is made in the turn of its client, guarded by the session's claim, and durable when the
 // call resolves.
 
-import { isCodedError } from "../../base/index.ts";
+import { isCodedError, toError } from "../../base/index.ts";
 import type { MapWrite, MissedReport, Positions, SubscriberPort } from "../../store/index.ts";
 import type {
   BacklogPage,
@@ -212,7 +212,7 @@ export class Inspector implements SessionInspector {
     const { table, context } = this.#parts;
     const slices = gentleSlices(context.clock);
     const lanes = new Lanes(lanesMax);
-    let failure: unknown;
+    let failure: unknown = await context.groups.giveUp?.(shards).catch(toError);
     for (const entry of table.all()) {
       const pause = slices.looked(1 + entry.counted.length);
       if (pause !== undefined) await pause;

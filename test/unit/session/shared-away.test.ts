@@ -1,0 +1,167 @@
+// A durable shared group reads nothing while no member is connected (decision 199). On the real store.
+
+import { expect, test } from "vitest";
+import { consumedFloors } from "../../../src/session/index.ts";
+import type { LocalStore } from "../../../src/store/index.ts";
+import { type TestClient, World } from "../../support/session-world.ts";
+
+const shared = "$share/g/t/#";
+
+const storeOf = (world: World) => world.anyStore as LocalStore;
+const summaryOf = (world: World) =>
+  world.sessions.sharedGroups.list({}, { countMax: 1 }).groups[0]!;
+const published = (client: TestClient) => client.take().filter((one) => one.startsWith("publish"));
+const payloadsOf = (client: TestClient) => published(client).map((one) => one.split(" ").at(-1));
+
+function readerCount(world: World): number {
+  const { tail, behind } = storeOf(world).pools();
+  return tail + behind;
+}
+
+/** The only member of a group, which has left. */
+async function startAway(qos: 1 | 2 = 1) {
+  const world = await World.start({ machineSeed: 1 });
+  const member = await world.client("member").connect();
+  member.autoAck = true;
+  await member.subscribe(shared, { qos });
+  await world.advance(100);
+  await member.disconnect();
+  await world.advance(100);
+  return { world, member };
+}
+
+async function withBacklogInDatabase() {
+  const { world, member } = await startAway();
+  const { operator } = storeOf(world);
+  await world.clock.complete(operator.createDatabase({ name: "d", shards: 2, topics: ["t/d"] }));
+  for (const text of "123") await world.publish("p", "t/d", text);
+  await world.publish("p", "t/kept", "kept");
+  const drop = (meanwhile?: () => Promise<void>) => {
+    const giveUp = async (shards: readonly number[]) => {
+      await world.sessions.inspector.giveUp(shards);
+      await meanwhile?.();
+    };
+    return world.clock.complete(operator.dropDatabase("d", { force: true, giveUp }));
+  };
+  return { world, member, drop };
+}
+
+test("messages for groups without a connected member are offered to none, and write no row", async () => {
+  const { world, member } = await startAway();
+  await member.connect();
+  for (let n = 0; n < 20; n++) await member.subscribe(`$share/${n}/t/#`);
+  await member.drop();
+  await world.advance(1_000);
+  const { fallBehinds } = storeOf(world).counters;
+  const writes = world.sessions.counters.checkpointKeys;
+  for (const text of "123") await world.publish("p", `t/${text}`, text);
+  await world.advance(1_000);
+  expect(readerCount(world)).toBe(0);
+  expect(storeOf(world).counters.fallBehinds).toBe(fallBehinds);
+  expect(world.sessions.counters.checkpointKeys).toBe(writes);
+});
+
+test.each(["crash", "restart"] as const)("a start behind a %s opens no reader", async (end) => {
+  const { world, member } = await startAway();
+  await world.publish("p", "t/1", "1");
+  await world[end]();
+  await world.advance(1_000);
+  expect(readerCount(world)).toBe(0);
+  expect(storeOf(world).counters.handOvers).toBe(0);
+  await member.connect();
+  await world.advance(1_000);
+  expect(payloadsOf(member)).toEqual(["1"]);
+});
+
+test("what came while nobody was connected is not in doubt behind a crash", async () => {
+  const { world, member } = await startAway();
+  await world.publish("p", "t/1", "1");
+  await world.advance(1_000);
+  await world.crash();
+  await member.connect();
+  await world.advance(1_000);
+  expect(published(member)).toEqual([expect.not.stringContaining("dup")]);
+});
+
+test.each([1, 2] as const)("a group goes on where it rested, at QoS %i", async (qos) => {
+  const { world, member } = await startAway(qos);
+  const sent: string[] = [];
+  const send = async () => {
+    sent.push(`m${sent.length}`);
+    await world.publish("p", "t/1", sent.at(-1)!, { qos });
+  };
+  for (let round = 0; round < 3; round++) {
+    await send();
+    await member.connect();
+    await send();
+    await world.advance(500);
+    await member.disconnect();
+    await world.advance(round * 100);
+  }
+  expect(payloadsOf(member)).toEqual(sent);
+});
+
+test("a group reads until its last member has left", async () => {
+  const { world, member } = await startAway();
+  const worker = await world.client("worker").connect({ expiryS: 0 });
+  await worker.subscribe(shared);
+  await member.connect();
+  await member.disconnect();
+  await world.advance(100);
+  await world.publish("p", "t/1", "1");
+  await world.advance(100);
+  expect(payloadsOf(worker)).toEqual(["1"]);
+  await worker.disconnect();
+  await world.advance(100);
+  expect(readerCount(world)).toBe(0);
+});
+
+test("a group that rests shows its backlog, and holds the floor by it", async () => {
+  const { world } = await startAway();
+  const other = await world.client("other").connect();
+  other.autoAck = true;
+  await other.subscribe("u");
+  await world.publish("p", "u", "not for the group");
+  await world.advance(3_000);
+  await world.clock.complete(storeOf(world).checkpoint());
+  await world.restart();
+  const floors = () => world.clock.complete(consumedFloors(world.anyStore));
+  expect(summaryOf(world).backlog).toBe(false);
+  expect(await floors()).toEqual(world.anyStore.tail());
+  await world.publish("p", "t/1", "1", { expiryS: 5 });
+  expect(summaryOf(world).backlog).toBe(true);
+  expect(await floors()).not.toEqual(world.anyStore.tail());
+  await world.advance(6_000);
+  expect(summaryOf(world).backlog).toBe(false);
+});
+
+test("a group that was drained when its member left shows what comes behind that", async () => {
+  const { world } = await startAway();
+  expect(summaryOf(world).backlog).toBe(false);
+  await world.publish("p", "t/1", "1");
+  expect(summaryOf(world).backlog).toBe(true);
+});
+
+test("a forced drop is counted by a group that rests, durably and once", async () => {
+  const { world, member, drop } = await withBacklogInDatabase();
+  await drop();
+  expect(readerCount(world)).toBe(0);
+  await world.crash();
+  expect(summaryOf(world).dropped).toBe(3);
+  await member.connect();
+  await world.advance(1_000);
+  expect(payloadsOf(member)).toEqual(["kept"]);
+  expect(summaryOf(world).dropped).toBe(3);
+});
+
+test.each(["stays", "leaves"])("and by one whose slow member %s during the drop", async (how) => {
+  const { world, member, drop } = await withBacklogInDatabase();
+  member.room = 0;
+  await member.connect();
+  await world.advance(100);
+  await drop(async () => {
+    if (how === "leaves") await member.session!.detach({ kind: "lost", expiryS: undefined });
+  });
+  await world.advance(1_000);
+  expect(summaryOf(world).dropped).toBe(3);
+});
