@@ -25,6 +25,8 @@ export type Job = {
   isOwed: boolean;
   /** An earlier connection has begun it. */
   isRestored: boolean;
+  /** A replica may lack what does not come live: on a cluster it is read behind a barrier. */
+  mayLag: boolean;
   after: string | undefined;
   /** Up to this topic messages may have been sent by an owner that ended without notice. */
   inheritedDoubt: string | undefined;
@@ -130,6 +132,7 @@ export function newJob(filter: string, start: Positions): Job {
     active: false,
     isOwed: false,
     isRestored: false,
+    mayLag: false,
     after: undefined,
     inheritedDoubt: undefined,
     pageTopic: undefined,

@@ -154,6 +154,7 @@ export class RetainedJobs {
     job.active = true;
     this.#mayHaveActive = true;
     job.isRestored = true;
+    job.mayLag = true;
     job.after = record.after;
     job.inheritedDoubt = record.doubtTopic;
     this.#add(job);
@@ -168,12 +169,13 @@ export class RetainedJobs {
       for (const job of this.#jobs.values()) {
         if (!job.isRestored) continue;
         job.tail = tail;
+        job.mayLag = false;
         // A crash may have come before its start was written.
         this.subscribed(job.filter, stateTail(store), tail);
       }
     };
     if (store.isShared) {
-      // What this replica lacks yet may be older. Nothing waits for it.
+      // What this replica lacks yet may be older. Live messages do not wait for it.
       const parts = this.#barrierParts();
       Promise.all([reachLogs(parts), reachStates(parts)]).then(noteTail, (error: unknown) => {
         if (!this.#stopped) logger.warn("session.retained_read_failed", { error });
@@ -203,6 +205,7 @@ export class RetainedJobs {
     // Itself counts as newer too: should it be read after all, it must not come a second time.
     const job = newJob(topic, new Map([[store.state(topic).number, timeUs - 1]]));
     job.tail = store.tail();
+    job.mayLag = true;
     this.#add(job);
     this.#changedLazily(job);
     this.activate(topic);
@@ -336,10 +339,15 @@ export class RetainedJobs {
     const { retained, settings, store } = this.#context;
     const countMax = job.isCareful ? 1 : Math.min(settings.retainedPageMax, job.pageCount);
     const read = () => retained.readPage(job.filter, job.after, countMax, job);
-    // This replica may lack what was sent live, and is forgotten now.
-    const mayLag = store.isShared && job.overtaken !== undefined;
+    const readCurrent = async (): Promise<RetainedPage> => {
+      await reachStates(this.#barrierParts());
+      job.mayLag = false;
+      return read();
+    };
+    // What was sent live is forgotten now.
+    job.mayLag ||= job.overtaken !== undefined;
     job.overtaken = undefined;
-    (mayLag ? reachStates(this.#barrierParts()).then(read) : read()).then(
+    (store.isShared && job.mayLag ? readCurrent() : read()).then(
       (page) => this.#pageRead(job, page),
       (error: unknown) => this.#readFailed(job, error),
     );

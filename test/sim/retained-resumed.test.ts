@@ -1,6 +1,6 @@
 // A session is resumed while retained messages are still owed to it (docs/decisions/024).
 
-import { expect, onTestFinished, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { MqttCluster } from "../support/mqtt-cluster.ts";
 import { World } from "../support/session-world.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
@@ -51,6 +51,41 @@ test("nor at another node", async () => {
   second.say({ type: "puback", packetId, reasonCode: 0, properties: {} });
   await clock.advance(1000);
   expect([second.payloads("t/8"), second.payloads("t/z")]).toEqual([["old"], ["new"]]);
+});
+
+test("a node that lacks what was retained before the SUBSCRIBE waits for it", async () => {
+  const cluster = new MqttCluster("lagging");
+  onTestFinished(() => cluster.end());
+  await cluster.start();
+  const { clock } = cluster;
+  const [a, b] = [cluster.machine("a"), cluster.machine("b")];
+  // Those of the last shard, which the first connection does not reach.
+  const { store } = a.parts!;
+  const isLate = (key: string) => store.state(key) === store.stateShards.at(-1);
+  const many = Array.from({ length: 40 }, (_, at) => `t/${at}`);
+  const [added, replaced, cleared] = many.filter(isLate) as [string, string, string];
+  const early = many.filter((topic) => !isLate(topic));
+  const clientId = early[0]!;
+  const device = await SimClient.connect(a, early[1]!);
+  const retain = (topic: string, text: string) =>
+    device.ask(publishPacket(topic, text, 1, { retain: true }), "puback");
+  for (const topic of [...early, replaced, cleared]) await retain(topic, "old");
+  cluster.moveLeader(added, a);
+  await clock.advance(1000);
+  const deaf = vi.spyOn(b.stateGroup(added)!, "receive").mockReturnValue();
+  for (const topic of [added, replaced]) await retain(topic, "new");
+  await retain(cleared, "");
+  const narrow = { properties: { sessionExpiryS: 3600, receiveMaximum: 1 } };
+  const first = await SimClient.connect(a, clientId, narrow);
+  first.isMute = true;
+  await first.ask(subscribePacket("t/#", 1), "publish");
+
+  const second = await SimClient.connect(b, clientId);
+  await clock.advance(500);
+  deaf.mockRestore();
+  await clock.advance(5000);
+  const got = [added, replaced, cleared].map((topic) => second.payloads(topic));
+  expect(got).toEqual([["new"], ["new"], []]);
 });
 
 test("behind a crash just after SUBACK, what is put once the reader is back comes once", async () => {
