@@ -14,6 +14,7 @@ import {
 import type { NodeChannel } from "../cluster/index.ts";
 import {
   consumedFloors,
+  createLastMatchLook,
   createSessions,
   createUnreadLook,
   type SessionComponents,
@@ -107,7 +108,9 @@ export async function prepareServing(
   context.began("loading the filters of durable sessions");
   await broker.load();
   store.useConsumed(() => {
-    const look = isShared ? createUnreadLook(store, clock, { passesDropped: true }) : undefined;
+    const look = isShared
+      ? createUnreadLook(store, clock, { passesDropped: true })
+      : createLastMatchLook(store);
     return consumedFloors(store, broker.sessions, look);
   });
   return {

@@ -1,7 +1,8 @@
-// What a connected reader has passed without sending it does not keep a quota full: floors are read
-// from stored cursors (docs/decisions/011-quotas.md).
+// What a connected reader has passed without sending it does not keep a quota full, nor what
+// retention took from one that is away: floors are read from stored cursors (decision 011).
 
 import { expect, onTestFinished, test } from "vitest";
+import { createSettings } from "../../src/node/config/config.ts";
 import { BrokerMachine, smallSettingsOf } from "../support/broker-machine.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
 
@@ -11,8 +12,7 @@ const payload = "x".repeat(20_000);
 const floodCount = 300;
 const expiring = { properties: { messageExpiryS: 1 } };
 
-async function start(): Promise<BrokerMachine> {
-  const small = smallSettingsOf(1);
+async function start(small = smallSettingsOf(1)): Promise<BrokerMachine> {
   const settings = { ...small, groups: { default: { ...small.groups.default!, quotaBytes } } };
   const machine = new BrokerMachine("passed", { settings, losesPower: false });
   onTestFinished(() => machine.die("kill"));
@@ -60,3 +60,36 @@ test.each(["t", "$share/g/t"])(
     expect(await flood(writer)).toBe(floodCount);
   },
 );
+
+/** A reader of `rare` is away and another takes `t`; retention has taken one message of `rare`. */
+async function startBehindRetention(filter: string) {
+  const { databases } = createSettings({
+    databases: { messages: { shards: 1, retention: { age: "60s" } }, state: { shards: 1 } },
+  });
+  const machine = await start({ ...smallSettingsOf(1), databases });
+  const away = await SimClient.connect(machine, "away");
+  await away.ask(subscribePacket(filter, 1), "suback");
+  away.drop();
+  const writer = await SimClient.connect(machine, "writer");
+  await writer.ask(subscribePacket("t", 1), "suback");
+  await writer.ask(publishPacket("rare", "aged", 1), "puback");
+  await machine.clock.advance(120_000);
+  return { machine, writer };
+}
+
+test.each(["rare", "$share/g/rare"])(
+  "a reader of %s that is away keeps no quota full for what has gone by age",
+  async (filter) => {
+    const { writer } = await startBehindRetention(filter);
+    expect(await flood(writer)).toBe(floodCount);
+  },
+);
+
+test.each(["rare", "$share/g/rare"])("but what has come for %s since is kept", async (filter) => {
+  const { machine, writer } = await startBehindRetention(filter);
+  await writer.ask(publishPacket("rare", "owed", 1), "puback");
+  expect(await flood(writer)).toBeLessThan(floodCount);
+  const back = await SimClient.connect(machine, "away");
+  await machine.clock.advance(2_000);
+  expect(back.payloads("rare")).toEqual(["owed"]);
+});
