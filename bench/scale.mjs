@@ -10,7 +10,7 @@
 // Cost is CPU of the broker, all its threads, by message handled. Each point has a broker of its own.
 // Those of a series take turns, so that a machine whose speed drifts treats them alike, and each turn
 // begins with the same load, uncounted: a broker that has waited is slow at first. A growth above what
-// a series allows is printed, not an error: machines differ. Lost, doubled or reordered messages are.
+// a series allows is only printed: machines differ. Lost, doubled or reordered messages are errors.
 
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { cpus } from "node:os";
@@ -111,7 +111,7 @@ async function pointAt(broker, series, n) {
   return { n, broker, rssBytesEach, costs };
 }
 
-/** One figure for each of its costs. What the broker does behind the last run is no other's time. */
+/** One figure for each of its costs. Ends when the broker rests: the next one has the same core. */
 async function takeTurn(series, point) {
   const { n, broker, costs } = point;
   const repeats = isSmoke ? 1 : (series.repeats?.(n) ?? 1);

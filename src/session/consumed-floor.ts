@@ -132,7 +132,7 @@ async function* readersOf(
   }
   for (const clientId of clientIds) {
     const [shard, { prefix, subPrefix }] = [store.state(clientId), sessionKeys(clientId)];
-    // One at a time, so in no line: space is not freed behind a fleet that comes back.
+    // In no line of `SessionListings`: freeing space must not wait for a fleet that comes back.
     const [entries, filters] = await Promise.all([
       listAll(shard, prefix),
       listAll(shard, subPrefix),

@@ -56,8 +56,9 @@ export class SessionLookUp {
   read(clientId: string): Promise<StoredSession | undefined> {
     const { table } = this.#context;
     const entry = table.get(clientId);
-    if (!this.#isTableWhole() || entry === undefined)
+    if (!this.#isTableWhole() || entry === undefined) {
       return readStoredSession(this.#context, clientId);
+    }
     const bare = table.takeBare(clientId) ? (["closed"] as const) : undefined;
     return readKnownSession(this.#context, clientId, { filters: entry.listFilters(), bare });
   }

@@ -12,7 +12,7 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 577 and 3.328 million: a room or a package that a start does not need would show. */
+/** Now 577 and 3.337 million: a room or a package that a start does not need would show. */
 const modulesMax = 578;
 const bytesMax = 3_345_000;
 

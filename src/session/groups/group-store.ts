@@ -92,7 +92,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   #dropped: number;
   #epoch: number | undefined;
   #subscriber: Subscriber<undefined> | undefined;
-  /** Of its filter, which its group or its reader keeps until `close`. A list asks all groups. */
+  /** Of its filter, looked up once: a list asks all groups. It stays the same until `close`. */
   #row: FilterRow | undefined;
   #atTail = new Set<number>();
   #cursorChanged = false;
@@ -220,8 +220,8 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   }
 
   /**
-   * Counts what waits in these shards as lost, and resolves when that is written. One that reads
-   * does so too: it may rest by the time that they go.
+   * Counts what waits in these shards as lost; resolves when that is written, or has failed to be.
+   * One that reads does not wait to hear it from the store: it may rest by the time that they go.
    */
   async giveUp(shards: readonly number[]): Promise<void> {
     if (this.#closed || !this.#mayWaitIn(shards)) return;

@@ -52,7 +52,7 @@ function branchOf(prefix: string, filterWords: readonly string[]): { gte: Buffer
   return { gte: open === 0 ? childrenOf(prefix) : encodeMapKey(branch), lt: afterSubtree(branch) };
 }
 
-/** Of the `plusWords` of a `MatchPage`. What is no level is left out: a jump to it could go back. */
+/** From `MatchPage.plusWords`. What is no level is left out: a jump to it could go back. */
 export function choiceOf(
   filterWords: readonly string[],
   plusWords: readonly string[] | undefined,

@@ -377,15 +377,10 @@ describe("checkpoints", () => {
     const publishAll = async (count: number) => {
       for (let n = 0; n < count; n++) await world.publish("p", "t", "open");
     };
-    const records = async () =>
-      (
-        await world.clock.complete(
-          readStoredSession(
-            { store: world.store, listings: new SessionListings(world.sessions.counters) },
-            "s",
-          ),
-        )
-      )?.inFlight;
+    const records = async () => {
+      const source = { store: world.store, listings: new SessionListings(world.sessions.counters) };
+      return (await world.clock.complete(readStoredSession(source, "s")))?.inFlight;
+    };
     await publishAll(10);
     await world.advance(1000);
     expect(await records()).toHaveLength(10);
