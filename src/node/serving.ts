@@ -14,7 +14,6 @@ import {
 import type { NodeChannel } from "../cluster/index.ts";
 import {
   consumedFloors,
-  createLastMatchLook,
   createSessions,
   createUnreadLook,
   type SessionComponents,
@@ -108,10 +107,13 @@ export async function prepareServing(
   context.began("loading the filters of durable sessions");
   await broker.load();
   store.useConsumed(() => {
-    const look = isShared
-      ? createUnreadLook(store, clock, { passesDropped: true })
-      : createLastMatchLook(store);
-    return consumedFloors(store, broker.sessions, look);
+    if (isShared) {
+      const look = createUnreadLook(store, clock, { passesDropped: true });
+      return consumedFloors(store, broker.sessions, look);
+    }
+    const oldestUs = (shard: number) => store.operator.generations(shard)[0]?.fromUs ?? 0;
+    const keptFromUs = new Map(store.logShards.map((shard) => [shard, oldestUs(shard)]));
+    return consumedFloors(store, broker.sessions, undefined, keptFromUs);
   });
   return {
     rules: security.rules,

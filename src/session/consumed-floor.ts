@@ -15,8 +15,10 @@ import {
   type MapShard,
   mapPageBytesMax,
   type OwedReaders,
+  type Positions,
   type ShardNumber,
   type Store,
+  type TtvRef,
 } from "../store/index.ts";
 import type { Sessions } from "./api.ts";
 import {
@@ -39,8 +41,12 @@ const namesMax = 3;
 type OwingStore = Pick<Store, "state" | "stateShards" | "interest" | "tail">;
 type KnownSessions = Pick<Sessions, "listMaybeOwed">;
 type Floors = Map<ShardNumber, number>;
-/** Hears of each filter of a reader, with how far that has read each shard of the floors. */
-type OnWant = (want: Want) => void;
+type OwedVisitor = {
+  /** A message that the reader has in flight. */
+  held(ref: TtvRef): void;
+  /** One of its filters, with how far that has read a shard. */
+  wanted(want: Want): void;
+};
 
 type Reader = ClientEntries &
   (
@@ -48,19 +54,33 @@ type Reader = ClientEntries &
     | { readonly kind: "groups" }
   );
 
-/** Without `hasUnread` a filter that may have matched has. */
+/**
+ * Without `hasUnread` a filter that may have matched has. `keptFromUs`: where the oldest generation
+ * of each shard begins. What is gone holds no floor.
+ */
 export async function consumedFloors(
   store: OwingStore,
   sessions?: KnownSessions,
   hasUnread?: HasUnread,
+  keptFromUs: Positions = new Map(),
 ): Promise<Floors> {
   const floors: Floors = new Map(store.tail());
-  const lowers = (want: Want): boolean =>
-    want.positionUs < (floors.get(want.shard) ?? 0) && mayWait(want, store.interest);
-  for await (const reader of readersOf(store, [...floors.keys()], sessions)) {
+  const lowers = ({ filter, shard, positionUs }: Want): boolean => {
+    if (positionUs >= (floors.get(shard) ?? 0)) return false;
+    const goneUs = (keptFromUs.get(shard) ?? 0) - 1;
+    return mayWait({ filter, shard, positionUs: Math.max(positionUs, goneUs) }, store.interest);
+  };
+  const held = ({ shard, timeUs }: TtvRef): void => {
+    if (timeUs >= (keptFromUs.get(shard) ?? 0)) lower(floors, shard, timeUs - 1);
+  };
+  const shards = [...floors.keys()];
+  for await (const reader of readersOf(store, shards, sessions)) {
     const wants: Want[] = [];
     try {
-      lowerBy(reader, floors, (want) => void (lowers(want) && wants.push(want)));
+      visitOwed(reader, shards, {
+        held,
+        wanted: (want) => void (lowers(want) && wants.push(want)),
+      });
     } catch {
       // A damaged record: what it is owed is not known. The session room tells of it when it is met.
       for (const number of floors.keys()) floors.set(number, 0);
@@ -88,12 +108,15 @@ export async function owedReaders(
   const tail = new Map([...store.tail()].filter(([number]) => shards.includes(number)));
   const owed = { sessions: 0, groups: 0, names: [] as string[] };
   const isOwed = async (reader: Reader): Promise<boolean> => {
-    const floors: Floors = new Map(tail);
+    const refs: TtvRef[] = [];
     const wants: Want[] = [];
-    lowerBy(reader, floors, (want) => {
-      if (want.positionUs < (tail.get(want.shard) ?? 0)) wants.push(want);
+    visitOwed(reader, [...tail.keys()], {
+      held: (ref) => refs.push(ref),
+      wanted: (want) => {
+        if (want.positionUs < (tail.get(want.shard) ?? 0)) wants.push(want);
+      },
     });
-    if ([...tail].some(([number, tailUs]) => floors.get(number) !== tailUs)) return true;
+    if (refs.some(({ shard, timeUs }) => timeUs <= (tail.get(shard) ?? -1))) return true;
     for (const want of wants) if (mayWait(want, interest) && (await hasUnread(want))) return true;
     return false;
   };
@@ -161,33 +184,34 @@ function nameOf({ kind, client, entries }: Reader): string {
   return kind === "groups" ? decodeGroup(claim.value) : decodeClaim(claim.value).clientId;
 }
 
-/** Lowers the floors by what it has in flight. */
-function lowerBy(reader: Reader, floors: Floors, onWant: OnWant): void {
-  if (reader.kind === "groups") lowerByGroup(reader.entries, floors, onWant);
-  else lowerBySession(reader.entries, reader.filters, floors, onWant);
+function visitOwed(reader: Reader, shards: readonly ShardNumber[], visitor: OwedVisitor): void {
+  if (reader.kind === "groups") visitGroup(reader.entries, shards, visitor);
+  else visitSession(reader.entries, reader.filters, shards, visitor);
 }
 
-function lowerByGroup(entries: readonly MapEntry[], floors: Floors, onWant: OnWant): void {
+function visitGroup(
+  entries: readonly MapEntry[],
+  shards: readonly ShardNumber[],
+  { held, wanted }: OwedVisitor,
+): void {
   let cursor: ReadonlyMap<ShardNumber, number> = new Map();
   let filter: string | undefined;
   for (const { key, value } of entries) {
     const field = key.split("/")[2];
     if (field === "claim") filter = sharedTopicFilter(decodeGroup(value));
     if (field === "cursor") cursor = decodeCursor(value).positions;
-    if (field !== "out") continue;
-    const { ref } = decodeAssigned(value);
-    lower(floors, ref.shard, ref.timeUs - 1);
+    if (field === "out") held(decodeAssigned(value).ref);
   }
   // Without a claim it is on its way out.
   if (filter === undefined) return;
-  for (const shard of floors.keys()) onWant({ filter, shard, positionUs: cursor.get(shard) ?? 0 });
+  for (const shard of shards) wanted({ filter, shard, positionUs: cursor.get(shard) ?? 0 });
 }
 
-function lowerBySession(
+function visitSession(
   entries: readonly MapEntry[],
   subscriptions: readonly MapEntry[],
-  floors: Floors,
-  onWant: OnWant,
+  shards: readonly ShardNumber[],
+  { held, wanted }: OwedVisitor,
 ): void {
   let cursor: ReadonlyMap<ShardNumber, number> = new Map();
   for (const { key, value } of entries) {
@@ -196,16 +220,16 @@ function lowerBySession(
     if (field !== "out") continue;
     for (const { record } of inFlightOf({ key, value })) {
       const { source } = record;
-      if (source.kind === "log") lower(floors, source.ref.shard, source.ref.timeUs - 1);
+      if (source.kind === "log") held(source.ref);
     }
   }
   for (const { value } of subscriptions) {
     const { subscription, start } = decodeSubscription(value);
     // A shared group counts for all its members.
     if (subscription.qos === 0 || sharedTopicFilter(subscription.filter) !== undefined) continue;
-    for (const number of floors.keys()) {
+    for (const number of shards) {
       const positionUs = Math.max(cursor.get(number) ?? 0, start.get(number) ?? 0);
-      onWant({ filter: subscription.filter, shard: number, positionUs });
+      wanted({ filter: subscription.filter, shard: number, positionUs });
     }
   }
 }

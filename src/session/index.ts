@@ -6,4 +6,4 @@ export { sessionErrors } from "./errors.ts";
 export type { NodeWordHandler, SessionNodes } from "./nodes.ts";
 export { createSessions, type SessionComponents, type SessionRegistry } from "./registry.ts";
 export { type SessionCounters, type SessionSettings, sessionSettingsDefault } from "./settings.ts";
-export { createLastMatchLook, createUnreadLook } from "./unread.ts";
+export { createUnreadLook } from "./unread.ts";

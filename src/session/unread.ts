@@ -1,13 +1,13 @@
-// Whether a filter has anything unread in a log shard. A node of a cluster that has not seen the
-// messages pass, for want of a replica or behind a copy, takes every filter to have matched, and
-// has to read.
+// Whether a filter has anything unread in a log shard, found by reading it. A node of a cluster that
+// has not seen the messages pass, for want of a replica or behind a copy, takes every filter to have
+// matched.
 //
-// Keeps: there "nothing" is said only by a reader that has come to the tail. What was lost on its
-// way, and what is not known when time is up, counts as unread. The store hears of a "nothing", so
-// the next look gets further.
+// Keeps: "nothing" is said only by a reader that has come to the tail. What was lost on its way, and
+// what is not known when time is up, counts as unread. The store hears of a "nothing", so the next look
+// gets further.
 
 import type { Clock } from "../base/index.ts";
-import type { LocalStore, ShardNumber, Store } from "../store/index.ts";
+import type { ShardNumber, Store } from "../store/index.ts";
 
 export type Want = {
   readonly filter: string;
@@ -63,19 +63,5 @@ export function createUnreadLook(
     cancel();
     subscriber.close();
     return isUnread;
-  };
-}
-
-/** For a node by itself. Reads nothing: a last match before the oldest generation is none. */
-export function createLastMatchLook(
-  store: Pick<LocalStore, "tail" | "interest" | "operator">,
-): HasUnread {
-  const oldestUs = new Map<ShardNumber, number>();
-  for (const shard of store.tail().keys()) {
-    oldestUs.set(shard, store.operator.generations(shard)[0]?.fromUs ?? 0);
-  }
-  return async ({ filter, shard }) => {
-    const lastMatchUs = store.interest.lastMatchUs(filter, shard);
-    return lastMatchUs === undefined || lastMatchUs >= (oldestUs.get(shard) ?? 0);
   };
 }

@@ -62,17 +62,20 @@ test.each(["t", "$share/g/t"])(
 );
 
 /** A reader of `rare` is away and another takes `t`; retention has taken one message of `rare`. */
-async function startBehindRetention(filter: string) {
+async function startBehindRetention(filter: string, message: "waiting" | "in flight" = "waiting") {
   const { databases } = createSettings({
     databases: { messages: { shards: 1, retention: { age: "60s" } }, state: { shards: 1 } },
   });
   const machine = await start({ ...smallSettingsOf(1), databases });
   const away = await SimClient.connect(machine, "away");
-  await away.ask(subscribePacket(filter, 1), "suback");
-  away.drop();
+  away.isMute = true;
+  await away.ask(subscribePacket(filter, 2), "suback");
+  if (message === "waiting") away.drop();
   const writer = await SimClient.connect(machine, "writer");
   await writer.ask(subscribePacket("t", 1), "suback");
-  await writer.ask(publishPacket("rare", "aged", 1), "puback");
+  await writer.ask(publishPacket("rare", "aged", 2), "pubrec");
+  await machine.clock.advance(1_000);
+  if (message === "in flight") away.drop();
   await machine.clock.advance(120_000);
   return { machine, writer };
 }
@@ -84,6 +87,11 @@ test.each(["rare", "$share/g/rare"])(
     expect(await flood(writer)).toBe(floodCount);
   },
 );
+
+test.each(["rare", "$share/g/rare"])("nor for what %s had in flight then", async (filter) => {
+  const { writer } = await startBehindRetention(filter, "in flight");
+  expect(await flood(writer)).toBe(floodCount);
+});
 
 test.each(["rare", "$share/g/rare"])("but what has come for %s since is kept", async (filter) => {
   const { machine, writer } = await startBehindRetention(filter);
