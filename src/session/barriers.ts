@@ -25,6 +25,12 @@ export async function reachLogs(parts: BarrierParts): Promise<void> {
   await reach(parts, made);
 }
 
+/** The same, asked once. @throws what a barrier throws. */
+export async function tryReachLogs(store: BarrierParts["store"]): Promise<void> {
+  await store.catalogueBarrier?.();
+  await Promise.all(store.logShards.map((shard) => store.barrier(shard)));
+}
+
 /** Of what sessions and retained messages say. */
 export function reachStates(parts: BarrierParts): Promise<void> {
   return reach(

@@ -319,8 +319,7 @@ export class DurableSubscriptions {
     }
     for (const { filter, after } of changes) if (isLasting(after)) this.#interest.release(filter);
     if (error !== undefined) {
-      this.#undo(changes);
-      then(error);
+      this.#goOnWith(this.#undo(changes), () => then(error));
       return;
     }
     this.#apply(changes);
@@ -417,8 +416,12 @@ export class DurableSubscriptions {
     }
   }
 
-  /** Back to what is in effect: what a change has replaced may have failed too. */
-  #undo(changes: readonly Change[]): void {
+  /**
+   * Back to what is in effect: what a change has replaced may have failed too. Gives those whose
+   * retained messages an earlier SUBSCRIBE has asked for.
+   */
+  #undo(changes: readonly Change[]): Change[] {
+    const owed: Change[] = [];
     for (const { filter, before, after } of [...changes].reverse()) {
       // A later change builds on this one and on its interest: it stays counted.
       if (this.#wanted.get(filter) !== after) continue;
@@ -430,15 +433,25 @@ export class DurableSubscriptions {
       this.#setWanted(filter, current);
       if (current === undefined) this.#host.filterRemoved(filter);
       else if (current !== before) this.#host.filterAsked(current);
-      if (after !== undefined) this.#undoJob({ filter, before: current, after });
+      if (after === undefined) continue;
+      if (current === undefined || !this.#jobs.isOwed(filter)) this.#jobs.remove(filter);
+      else owed.push({ filter, before: current, after });
     }
+    return owed;
   }
 
-  #undoJob(change: Change): void {
-    const { filter, before } = change;
-    if (before === undefined || !this.#jobs.isOwed(filter)) return void this.#jobs.remove(filter);
-    this.#noteStarts([change]);
-    this.#jobs.activate(filter);
+  /** Their jobs begin anew, and on a cluster behind a barrier like any other. */
+  #goOnWith(owed: readonly Change[], then: () => void): void {
+    const goOn = (): void => {
+      for (const { filter } of owed) this.#jobs.activate(filter);
+      then();
+    };
+    if (this.#context.store.isShared && owed.length > 0) {
+      this.#startJobs(owed).then(goOn, goOn);
+      return;
+    }
+    this.#noteStarts(owed);
+    goOn();
   }
 }
 

@@ -1,5 +1,6 @@
 // The face of the session room.
 export type * from "./api.ts";
+export { tryReachLogs } from "./barriers.ts";
 export { consumedFloors, owedReaders } from "./consumed-floor.ts";
 export { keepMessage, keptBytes, leavePool } from "./core/kept-message.ts";
 export { sessionErrors } from "./errors.ts";

@@ -239,15 +239,20 @@ export class WillFirer {
   async #stampOf(marked: MarkedWill): Promise<WriterStamp | undefined> {
     const { key, record } = marked;
     if (key === undefined) return undefined;
+    const { store } = this.#context;
+    const { clientId, will } = record;
     if (record.writerEpoch === 0) {
-      const { clientId, will } = record;
-      record.writerEpoch = await this.#context.store.openWriter(key, clientId, will.topic);
+      record.writerEpoch = await store.openWriter(key, clientId, will.topic);
       try {
         await this.#rewrite(marked, marked.takenUs);
       } catch (error) {
         record.writerEpoch = 0;
         throw error;
       }
+    } else if (store.isShared) {
+      // Another node may have published it, in a database that is new: this one has to know.
+      await store.catalogueBarrier?.();
+      await store.barrier(store.shardOf(will.topic, clientId));
     }
     return { name: key, epoch: record.writerEpoch, sequence: 1 };
   }

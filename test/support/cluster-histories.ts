@@ -44,10 +44,10 @@ export const kinds = {
     help: takeoverCoverageHelp,
     weightOf: (seed) => (seed % 75 !== 0 ? "light" : seed % 2 === 0 ? "slow" : "rich"),
     create: (seed, weight) => new TakeoverRun(seed, createTakeoverCoverage(), weight),
-    least: (coverage: ReturnType<typeof createTakeoverCoverage>) => [
-      ["messages", coverage.acked, 200],
-      ["takeovers", coverage.takeovers, 1],
-      ["faults", coverage.kills + coverage.powerCuts + coverage.partitions, 1],
+    least: (met: ReturnType<typeof createTakeoverCoverage>) => [
+      ["messages", met.acked, 200],
+      ["takeovers", met.takeovers, 1],
+      ["faults", met.kills + met.powerCuts + met.partitions + met.deafGroups, 1],
     ],
   },
 } satisfies Record<string, Kind>;

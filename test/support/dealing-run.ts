@@ -18,6 +18,7 @@ const strikes = [
   "stop",
   "cut",
   "half cut",
+  "deaf",
   "reset",
   "move",
   "doubt",
@@ -128,7 +129,8 @@ export class DealingRun implements Notes {
     try {
       await cluster.start();
       await this.#until(() => this.#members.every(({ isSubscribed }) => isSubscribed));
-      for (const left = [...strikes]; left.length > 0;) {
+      // All but one: a history is dear.
+      for (const left = [...strikes]; left.length > 1;) {
         await this.#burst();
         const repair = await this.#strike(left.splice(random.between(0, left.length - 1), 1)[0]!);
         await this.#burst();
@@ -179,6 +181,7 @@ export class DealingRun implements Notes {
       };
     }
     if (kind === "crawl") return this.#crawl(machine);
+    if (kind === "deaf") return machine.deafen(this.#random.pick(machine.groups));
     if (kind === "cut") return cluster.cut(machine);
     if (kind === "half cut") return cluster.cut(machine, [other(machine)]);
     if (kind === "move") for (const { name } of this.#groups) cluster.moveLeader(name, machine);

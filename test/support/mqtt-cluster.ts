@@ -286,6 +286,20 @@ export class MqttMachine {
     };
   }
 
+  /** Numbers of its Raft groups: the roster, `meta`, and the shards that it holds. */
+  get groups(): number[] {
+    const shards = this.parts?.store.operator.shards().map(({ number }) => number) ?? [];
+    return [0, ...shards].filter((number) => this.parts?.member?.host.group(number) !== undefined);
+  }
+
+  /** Its member of one group hears nothing until the result is called; all others go on. */
+  deafen(number: number): () => void {
+    const group = this.parts?.member?.host.group(number);
+    if (group === undefined) throw new Error(`${this.name} is not in group ${number}`);
+    group.receive = () => undefined;
+    return () => void Reflect.deleteProperty(group, "receive");
+  }
+
   /** SIGTERM; resolves when the process has ended. */
   async stop(): Promise<void> {
     const { node } = this;

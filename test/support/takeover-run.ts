@@ -1,5 +1,5 @@
 // One history of clients that wander between the nodes of a simulated cluster while nodes die, lose
-// power, and are cut off: durable readers, publishers at QoS 2, and clients with wills.
+// power, are cut off or deaf in one group: durable readers, publishers at QoS 2, clients with wills.
 //
 // Checked: a message whose PUBREC came reaches every reader, at QoS 2 once; what a reader may have seen
 // carries DUP when it comes again; an id is not given to another message before its exchange is over;
@@ -19,6 +19,7 @@ export const takeoverCoverageHelp = {
   kills: "processes killed",
   powerCuts: "machines that lost their power",
   partitions: "nodes cut off from the others",
+  deafGroups: "times that one group at a node heard nothing",
   crawls: "times that a node was slowed down",
   delivered: "messages that readers got",
   repeated: "of these, such as they had got before",
@@ -472,7 +473,12 @@ export class TakeoverRun {
     if (this.#repairs.length > 0 || machine.node === undefined) return;
     this.#strikes--;
     const atMs = this.#cluster.clock.elapsedMs() + random.between(300, 4_000);
-    const kind = random.pick(["kill", "power", "cut"] as const);
+    const kind = random.pick(["kill", "power", "cut", "deaf"] as const);
+    if (kind === "deaf") {
+      this.coverage.deafGroups++;
+      this.#repairs.push({ atMs, repair: machine.deafen(random.pick(machine.groups)) });
+      return;
+    }
     if (kind === "cut") {
       this.coverage.partitions++;
       this.#repairs.push({ atMs, repair: this.#cluster.cut(machine) });

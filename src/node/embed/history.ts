@@ -5,6 +5,7 @@
 // out, and counted.
 
 import { type Clock, Queue } from "../../base/index.ts";
+import { tryReachLogs } from "../../session/index.ts";
 import type { DeliverableTtv, ShardNumber, Store, Subscriber } from "../../store/index.ts";
 import { amountRule, type Rules } from "./arguments.ts";
 import type { Calls } from "./calls.ts";
@@ -50,7 +51,7 @@ export async function* readHistory(
 ): AsyncGenerator<InsideMessage, void, void> {
   const { fromUs = 0, untilUs = Number.POSITIVE_INFINITY, countMax = Infinity } = options;
   // What another node has acked was stored before too.
-  if (store.isShared) await calls.track(Promise.all(store.logShards.map((n) => store.barrier(n))));
+  if (store.isShared) await calls.track(tryReachLogs(store));
   // Times are whole numbers.
   const afterUs = Math.min(Math.ceil(fromUs) - 1, Number.MAX_SAFE_INTEGER);
   const readers = [...store.tail()].map(([shard, tailUs]) => {

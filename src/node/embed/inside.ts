@@ -57,7 +57,10 @@ export interface Inside {
    * @throws TOPIC_FILTER_INVALID; on a cluster an error of kind `retry` where it cannot catch up.
    */
   history(filter: string, options?: HistoryOptions): InsideHistory;
-  /** The retained message of a topic. */
+  /**
+   * The retained message of a topic.
+   * @throws on a cluster an error of kind `retry` where it cannot catch up.
+   */
   retained(topic: string): Promise<InsideMessage | undefined>;
   /**
    * Reads and writes of values of the program, all or nothing, durable when it resolves. Keys of one
@@ -163,7 +166,10 @@ export class InsideFace implements Inside {
   async retained(topic: string): Promise<InsideMessage | undefined> {
     this.#checkRoom();
     checkArgument("the topic of retained", topic, rules.text);
-    const found = await this.#calls.track(this.#parts.broker.sessions.retained.get(topic));
+    const { store, broker } = this.#parts;
+    const read = () => broker.sessions.retained.get(topic);
+    // What another node has acked was retained before too.
+    const found = await this.#calls.track(store.state(topic).barrier()?.then(read) ?? read());
     return found === undefined ? undefined : messageOf(found);
   }
 

@@ -82,8 +82,9 @@ export class ClusterGroups implements NodeGroups {
       this.#dealers.get(Buffer.from(bytes).toString())?.knocked(from);
       return new Uint8Array(0);
     });
-    nodes.onPeersChanged((node) => {
+    nodes.onPeersChanged((node, isReached) => {
       for (const dealer of this.#dealers.values()) dealer.lost(node);
+      if (isReached) for (const desk of this.#desks.values()) desk.rejoined();
     });
   }
 

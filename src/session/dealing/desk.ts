@@ -108,7 +108,8 @@ export class Desk implements MemberGroup {
       this.#changeSeats();
     }
     // One that makes the group durable takes no turns until it is: its first round will say so.
-    const isEarly = member.durable && subscription.qos > 0;
+    const isEarly = keepsGroup({ member, subscription });
+    if (!isEarly) this.live.doubt();
     if (!isEarly || this.#parts.rows.isClaimed(this.#parts.name)) {
       this.live.connect(member, subscription);
     }
@@ -118,6 +119,11 @@ export class Desk implements MemberGroup {
     this.live.disconnect(member);
     const seat = this.#seatsByMember.get(member);
     if (seat !== undefined) this.#unseat(seat);
+  }
+
+  /** A node is reached anew: its dealer may have given up the members here. */
+  rejoined(): void {
+    if (!this.#seats.values().every(keepsGroup)) this.live.doubt();
   }
 
   freed(member: Member): boolean {
@@ -320,6 +326,11 @@ export class Desk implements MemberGroup {
     this.#parts.stir();
     this.#planKnock();
   }
+}
+
+/** By its row: no group ends under it. */
+function keepsGroup({ member, subscription }: Pick<Seat, "member" | "subscription">): boolean {
+  return member.durable && subscription.qos > 0;
 }
 
 function wordOf({ number, member, subscription, isFull }: Seat): SeatWord {

@@ -9,6 +9,7 @@
 //   and the end is guarded by `start` as it was before the members were counted.
 
 import type { MapGuard, MapShard, MapWrite, Positions, Store } from "../../store/index.ts";
+import { tryReachLogs } from "../barriers.ts";
 import { encodeCursor, encodeGroup } from "../core/records.ts";
 import { readStoredGroup, type StoredGroup, sourceOf } from "../groups/stored-group.ts";
 import { groupKeys } from "../keys.ts";
@@ -33,7 +34,7 @@ export async function keepGroup(store: Store, name: string): Promise<number> {
     await write(shard, [{ key: keys.start, value: start.value }], [claimed]);
     return epoch;
   }
-  await reachLogs(store);
+  await tryReachLogs(store);
   // One that a node made by itself has a cursor already.
   const value =
     (await shard.get(keys.cursor))?.value ?? encodeCursor({ positions: store.tail(), dropped: 0 });
@@ -53,7 +54,7 @@ export async function claimGroup(
   const timeUs = await keepGroup(store, name);
   const epoch = await write(shard, [{ key, value: encodeGroup(name) }], [{ key, timeUs }]);
   // What was dealt elsewhere would count as gone where it is not applied yet.
-  await reachLogs(store);
+  await tryReachLogs(store);
   const repairs = await readRepairs(store, name, onCorrupt);
   while (repairs.length > 0) {
     await write(shard, repairs.splice(0, removedMax), [{ key, timeUs: epoch }]);
@@ -92,11 +93,6 @@ export async function readStart(
   if ((await shard.get(keys.claim)) === undefined) return "none";
   const start = await shard.get(keys.start);
   return start === undefined ? "beginning" : decodeStart(start.value);
-}
-
-async function reachLogs(store: Store): Promise<void> {
-  await store.catalogueBarrier?.();
-  await Promise.all(store.logShards.map((shard) => store.barrier(shard)));
 }
 
 function write(shard: MapShard, writes: MapWrite[], guards: MapGuard[]): Promise<number> {

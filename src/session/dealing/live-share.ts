@@ -5,6 +5,7 @@
 // start of the group, the group may have begun a moment ago: the message waits for a barrier, and
 // those behind it wait in order, bounded by itself and with all queues in memory: at the brim the
 // newest are dropped and counted. Were it the oldest, a slow barrier would find none left to deal.
+// So it does where the start that is known may be of a group that has ended.
 
 import { sleep } from "../../base/index.ts";
 import type { Positions, Ttv } from "../../store/index.ts";
@@ -29,6 +30,8 @@ export class LiveShare extends SharedGroup {
   /** Of the first that wait: they came before the barrier that is under way. */
   #askedCount = 0;
   #isDeciding = false;
+  /** Reasons to doubt the start that this replica shows, of which no barrier has followed yet. */
+  #doubtCount = 0;
 
   constructor(context: SessionContext, rows: GroupRows, name: string) {
     super(context, { name, filter: sharedTopicFilter(name) ?? name });
@@ -44,8 +47,15 @@ export class LiveShare extends SharedGroup {
     super.connect(member, binds ? { ...subscription, qos: 1 } : subscription);
   }
 
+  /** The group may have ended without a member here, and this replica may not know yet. */
+  doubt(): void {
+    this.#doubtCount++;
+  }
+
   override deliver(message: Ttv, _subscriptions: readonly Subscription[], stored: boolean): void {
-    const start = stored ? this.#rows.start(this.#startKey) : undefined;
+    const start = stored && this.#doubtCount === 0 ? this.#rows.start(this.#startKey) : undefined;
+    // Not into the line: a steady stream would keep the barriers going.
+    if (this.#isDealtByCursor(message, start)) return;
     const isKnown = !stored || start !== undefined;
     const mayPass = !this.#isDeciding || (!stored && message.qos === 0);
     if (isKnown && mayPass) return this.#deal({ message, stored }, start);
@@ -64,11 +74,12 @@ export class LiveShare extends SharedGroup {
   }
 
   #deal({ message, stored }: Waiting, start: Positions | undefined): void {
-    if (stored && start !== undefined) {
-      const shard = this.#context.store.shardOf(message.topic, message.publisher);
-      if (message.timeUs > (start.get(shard) ?? 0)) return;
-    }
-    super.deliver(message, [], false);
+    if (!stored || !this.#isDealtByCursor(message, start)) super.deliver(message, [], false);
+  }
+
+  #isDealtByCursor({ topic, publisher, timeUs }: Ttv, start: Positions | undefined): boolean {
+    if (start === undefined) return false;
+    return timeUs > (start.get(this.#context.store.shardOf(topic, publisher)) ?? 0);
   }
 
   /** Never rejects. */
@@ -77,6 +88,7 @@ export class LiveShare extends SharedGroup {
     this.#isDeciding = true;
     while (this.#waiting.length > 0) {
       this.#askedCount = this.#waiting.length;
+      const doubtCount = this.#doubtCount;
       // Without a quorum it is asked again, for as long as somebody is here.
       const found = await readStart(store, this.clientId).catch(() => "unknown" as const);
       const isOpen = found === "beginning" || found === "unknown";
@@ -84,6 +96,7 @@ export class LiveShare extends SharedGroup {
         await sleep(clock, settings.retryDelayMs);
         continue;
       }
+      if (!isOpen) this.#doubtCount -= doubtCount;
       // Out of the account first: dealing may make queues give way, this one too.
       const decided = this.#waiting.splice(0, this.#askedCount);
       for (const { message } of decided) this.#account.remove(message);

@@ -20,6 +20,7 @@ import type {
   SessionsChanged,
   Subscription,
 } from "../api.ts";
+import { tryReachLogs } from "../barriers.ts";
 import type { Closing } from "../closing.ts";
 import type { SessionContext } from "../context.ts";
 import type { Operation } from "../core/node-words.ts";
@@ -269,9 +270,8 @@ export class Inspector implements SessionInspector {
 
   /** Of a session that this node serves; undefined where it does not. */
   async operateHere({ what, clientId, filter }: Operation): Promise<boolean | undefined> {
-    const { store } = this.#parts.context;
     // The node that asks has caught up; this one may lag.
-    if (what === "purge") await Promise.all(store.logShards.map((shard) => store.barrier(shard)));
+    if (what === "purge") await tryReachLogs(this.#parts.context.store);
     return this.#retried(clientId, async () => {
       // Others may know of its claim before it is attached.
       if (this.#parts.attached(clientId) === undefined) await this.#turnOver(clientId);

@@ -1,0 +1,237 @@
+// One shard lags at a node whose other shards are current, and which all others reach.
+
+import { expect, onTestFinished, test, vi } from "vitest";
+import type { ConnectPacket } from "../../src/mqtt/index.ts";
+import { Calls } from "../../src/node/embed/calls.ts";
+import { readHistory } from "../../src/node/embed/history.ts";
+import { InsideFace } from "../../src/node/embed/inside.ts";
+import { storeError } from "../support/fake-store.ts";
+import { group, sessionsAt } from "../support/group-cluster.ts";
+import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
+import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
+
+const meta = 1;
+const clean = { cleanStart: true, properties: {} } as const;
+const narrow = { properties: { sessionExpiryS: 3600, receiveMaximum: 1 } };
+const metrics = { name: "metrics", shards: 1, topics: ["m/#"] };
+const unsubscribe = { type: "unsubscribe", packetId: 2, filters: [group], properties: {} } as const;
+
+/** `late` does not lead the shard that `shardIn` names. */
+async function start(seed: string, shardIn: (store: Store) => number) {
+  const cluster = new MqttCluster(seed, { mqtt: { restartGrace: "2s" } });
+  onTestFinished(() => cluster.end());
+  await cluster.start();
+  const { clock, machines } = cluster;
+  // Leaderships are spread.
+  await clock.advance(8_000);
+  const { store } = machines[0]!.parts!;
+  const shard = shardIn(store);
+  const leads = ({ parts }: MqttMachine) =>
+    Number(parts!.member!.host.group(shard)?.role === "leader");
+  const [leader, other, late] = machines.toSorted((one, next) => leads(next) - leads(one));
+  /** A client id whose state is not in that shard. */
+  const idOf = (name: string): string =>
+    store.state(name).number === shard ? idOf(`${name}x`) : name;
+  return { cluster, clock, shard, idOf, leader: leader!, other: other!, late: late! };
+}
+
+type Store = NonNullable<MqttMachine["parts"]>["store"];
+
+const retain = (client: SimClient, topic: string, text: string) =>
+  client.ask(publishPacket(topic, text, 1, { retain: true }), "puback");
+
+test.each(["entry", "database"])(
+  "a will that has gone out is not repeated by a node that lacks its %s",
+  async (lacked) => {
+    const started = await start("will", (store) =>
+      lacked === "entry" ? store.shardOf("state", "one") : meta,
+    );
+    const { cluster, clock, shard, leader, other, late } = started;
+    const watcher = await SimClient.connect(leader, "watcher", clean);
+    await watcher.ask(subscribePacket("state", 1), "suback");
+    const will = {
+      topic: "state",
+      payload: Buffer.from("gone"),
+      qos: 1,
+      retain: true,
+      properties: {},
+    };
+    const one = await SimClient.connect(other, "one", { will } as Partial<ConnectPacket>);
+    // Its node dies before it has removed the mark.
+    const state = other.parts!.store.state("one");
+    const write = state.write.bind(state);
+    vi.spyOn(state, "write").mockImplementation((rows, ...rest) => {
+      if (!rows.some(({ key, value }) => key.startsWith("fire/") && !value)) write(rows, ...rest);
+    });
+    const hear = late.deafen(shard);
+    if (lacked === "database") {
+      await clock.complete(
+        other.parts!.store.operator.createDatabase({ ...metrics, topics: ["state"] }),
+      );
+    }
+    one.drop();
+    await clock.runUntil(() => watcher.payloads("state").length > 0);
+    await retain(await SimClient.connect(leader, "operator", clean), "state", "replaced");
+    cluster.moveLeader("one", late);
+    await clock.runUntil(() => cluster.leaderOf("one") === late, 1_000);
+    other.die("kill");
+    await clock.advance(4_000);
+    hear();
+    other.begin();
+    await clock.advance(20_000);
+    const { retained } = sessionsAt(leader);
+    expect((await clock.complete(retained.get("state")))?.publisher).toBe("operator");
+    expect(watcher.payloads("state")).toEqual(["gone", "replaced"]);
+    expect(
+      await clock.complete(leader.parts!.store.state("one").list("fire/", { countMax: 1 })),
+    ).toEqual([]);
+  },
+);
+
+test("a member gets what is stored where its node has not heard that the group has ended", async () => {
+  const started = await start("ended", (store) => store.state(group).number);
+  const { clock, shard, idOf, leader, late } = started;
+  const last = await SimClient.connect(leader, idOf("last"));
+  await last.ask(subscribePacket(group, 1), "suback");
+  await clock.advance(1_000);
+  const hear = late.deafen(shard);
+  await last.ask(unsubscribe, "unsuback");
+  await clock.advance(3_000);
+  expect(sessionsAt(leader).sharedGroups.list({}, { countMax: 1 }).groups).toEqual([]);
+
+  const member = await SimClient.connect(late, idOf("member"), clean);
+  await member.ask(subscribePacket(group, 1), "suback");
+  const publisher = await SimClient.connect(late, idOf("publisher"), clean);
+  const acked = await publisher.ask(publishPacket("t", "m", 1), "puback");
+  expect(acked).toMatchObject({ reasonCode: 0 });
+  hear();
+  await clock.advance(5_000);
+  expect(member.payloads("t")).toEqual(["m"]);
+});
+
+test("so it does where the group has ended while its node was cut off", async () => {
+  const started = await start("ended afar", (store) => store.state(group).number);
+  const { cluster, clock, shard, idOf, leader, late } = started;
+  const [last, reader] = [
+    await SimClient.connect(leader, "last"),
+    await SimClient.connect(leader, "r"),
+  ];
+  await last.ask(subscribePacket(group, 1), "suback");
+  await reader.ask(subscribePacket("t", 1), "suback");
+  const member = await SimClient.connect(late, idOf("member"), clean);
+  await member.ask(subscribePacket(group, 1), "suback");
+  await reader.ask(publishPacket("t", "before", 1), "puback");
+  await clock.advance(1_000);
+  const [heal, hear] = [cluster.cut(late), late.deafen(shard)];
+  await clock.advance(5_000);
+  await last.ask(unsubscribe, "unsuback");
+  await clock.advance(5_000);
+  heal();
+  await cluster.settled();
+  await clock.advance(1_000);
+  await reader.ask(publishPacket("t", "after", 1), "puback");
+  await clock.advance(500);
+  hear();
+  await clock.advance(5_000);
+  expect(member.payloads("t").at(-1)).toBe("after");
+});
+
+/** Only `late` does not know the database of the message that waits for `s`, whose window is full. */
+async function unknownDatabase(seed: string) {
+  const { clock, leader, late } = await start(seed, () => meta);
+  const s = await SimClient.connect(late, "s", narrow);
+  await s.ask(subscribePacket("#", 1), "suback");
+  s.isMute = true;
+  const p = await SimClient.connect(leader, "p");
+  await p.ask(publishPacket("t", "fills the window", 1), "puback");
+  const hear = late.deafen(meta);
+  await clock.complete(leader.parts!.store.operator.createDatabase(metrics));
+  await clock.advance(3_000);
+  await p.ask(publishPacket("m/1", "waits", 1), "puback");
+  expect(late.parts!.store.operator.databases()).toHaveLength(3);
+  clock.schedule(500, hear);
+  return { clock, leader, late, s };
+}
+
+test("a purge takes the backlog in a database that the node of its client does not know yet", async () => {
+  const { clock, leader, s } = await unknownDatabase("purge");
+  const { inspector } = sessionsAt(leader);
+  await clock.complete(inspector.purge({ clientId: "s" }, { countMax: 1, dryRun: false }));
+  s.drop();
+  const back = await SimClient.connect(leader, "s");
+  await clock.advance(5_000);
+  expect([...s.payloads("m/1"), ...back.payloads("m/1")]).toEqual([]);
+});
+
+test("the history of a program has what was acked in such a database", async () => {
+  const { clock, late } = await unknownDatabase("history");
+  const parts = { store: late.parts!.store, clock, calls: new Calls(), lost: () => undefined };
+  expect(await clock.complete(Array.fromAsync(readHistory(parts, "m/#", {})))).toHaveLength(1);
+});
+
+test("a program reads the retained message that was acked last", async () => {
+  const { clock, shard, idOf, leader, late } = await start(
+    "inside",
+    (store) => store.state("t").number,
+  );
+  const p = await SimClient.connect(leader, idOf("p"));
+  await retain(p, "t", "old");
+  clock.schedule(500, late.deafen(shard));
+  await retain(p, "t", "new");
+  const { store, broker } = late.parts!;
+  const inside = new InsideFace({ store, broker: broker!, clock });
+  expect((await clock.complete(inside.retained("t")))?.payload.toString()).toBe("new");
+});
+
+test("what takes the place of a large retained message is read when its node has caught up", async () => {
+  const started = await start("replaced", (store) => store.state("t").number);
+  const { clock, shard, idOf, leader, late } = started;
+  const p = await SimClient.connect(leader, idOf("p"));
+  await retain(p, "t", "x".repeat(100_000));
+  const first = await SimClient.connect(leader, idOf("s"));
+  first.isMute = true;
+  await first.ask(subscribePacket("t", 1), "publish");
+  await clock.advance(1_000);
+  first.drop();
+  // At QoS 0: the cursor brings neither.
+  const put = async (text: string): Promise<void> => {
+    p.say(publishPacket("t", text, 0, { retain: true }));
+    await clock.advance(1_000);
+  };
+  await put("old");
+  const hear = late.deafen(shard);
+  await put("new");
+  const second = await SimClient.connect(late, idOf("s"));
+  await clock.advance(500);
+  hear();
+  await clock.advance(5_000);
+  expect(second.payloads("t")).toEqual(["new"]);
+});
+
+test("retained messages stay owed at such a node where a SUBSCRIBE for them again is refused", async () => {
+  const started = await start("refused", (store) => store.stateShards.at(-1)!.number);
+  const { clock, shard, idOf, leader, late } = started;
+  const many = Array.from({ length: 20 }, (_, at) => `t/${at}`);
+  const isEarly = (topic: string) => late.parts!.store.state(topic).number !== shard;
+  const added = many.find((topic) => !isEarly(topic))!;
+  const p = await SimClient.connect(leader, idOf("p"));
+  const hear = late.deafen(shard);
+  for (const topic of [...many.filter(isEarly), added]) await retain(p, topic, "kept");
+  const first = await SimClient.connect(leader, idOf("s"), narrow);
+  first.isMute = true;
+  await first.ask(subscribePacket("t/#", 1), "publish");
+
+  const second = await SimClient.connect(late, idOf("s"));
+  const state = late.parts!.store.state(idOf("s"));
+  const write = state.write.bind(state);
+  vi.spyOn(state, "write").mockImplementation((rows, guards, done, admission) => {
+    if (!rows.some(({ key }) => key.startsWith("sub"))) write(rows, guards, done, admission);
+    else clock.soon(() => done(storeError("STORE_LIMIT_REACHED", "limit"), 0));
+  });
+  second.say(subscribePacket("t/#", 1));
+  await clock.advance(500);
+  hear();
+  await clock.advance(5_000);
+  expect(second.received).toContainEqual(expect.objectContaining({ reasonCodes: [0x97] }));
+  expect(second.payloads(added)).toEqual(["kept"]);
+});
