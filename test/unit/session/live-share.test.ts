@@ -1,6 +1,6 @@
 // What the shared groups of a cluster hold while they wait for a barrier.
 
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { SimClock } from "../../../src/base/index.ts";
 import type { SessionContext } from "../../../src/session/context.ts";
 import { MemoryQueues } from "../../../src/session/core/memory-queues.ts";
@@ -12,11 +12,11 @@ import { createSessionCounters, sessionSettingsDefault } from "../../../src/sess
 import { FanOut, subscription } from "../../support/session-world.ts";
 
 /** Its barriers pass when they are told to, and find no group stored. */
-function createNode() {
+function createNode(rows = new GroupRows()) {
   const clock = new SimClock();
   const barriers: Array<() => void> = [];
   const barrier = () => new Promise<void>((resolve) => barriers.push(resolve));
-  const store = { state: () => ({ barrier, get: async () => undefined }) };
+  const store = { state: () => ({ barrier, get: async () => undefined }), shardOf: () => 1 };
   const settings = { ...sessionSettingsDefault, memoryQueueTotalBytesMax: 100_000 };
   const [memoryQueues, counters] = [new MemoryQueues(settings), createSessionCounters()];
   const totals = { memoryQueues, unackedCopies: new UnackedCopies(settings, counters) };
@@ -28,7 +28,7 @@ function createNode() {
   };
   const createGroup = (name: string) => {
     const filter = `$share/${name}/#`;
-    const group = new LiveShare(context as unknown as SessionContext, new GroupRows(), filter);
+    const group = new LiveShare(context as unknown as SessionContext, rows, filter);
     group.connect({ clientId: name, deal } as Member, subscription(filter, { qos: 1 }));
     return (topic: string, sizeBytes: number): void => {
       const facts = { topic, publisher: "p", form: "raw", qos: 1, retain: false } as const;
@@ -73,3 +73,14 @@ test.each([
     expect(dealt).toEqual([...before, "late"]);
   },
 );
+
+test("what the cursor is known to bring does not wait behind a barrier, to ask for the next", () => {
+  const rows = new GroupRows();
+  const { memoryQueues, createGroup } = createNode(rows);
+  const publish = createGroup("g");
+  publish("waits", 1);
+  const { sizeBytes } = memoryQueues;
+  vi.spyOn(rows, "start").mockReturnValue(new Map());
+  publish("passes", 1);
+  expect(memoryQueues.sizeBytes).toBe(sizeBytes);
+});
