@@ -45,6 +45,8 @@ const timeoutS = 600;
 const warmMs = isSmoke ? 0 : 6000;
 /** V8 makes the young generation of an idle process small; it grows back within this. */
 const leadInMs = isSmoke ? 0 : 700;
+/** Of a run that is not counted. */
+const warmCountMax = 200_000;
 const smokeCountMax = 2000;
 const lines = [];
 let isWrong = false;
@@ -60,13 +62,13 @@ function pointsOf(series) {
   return isSmoke ? points.slice(0, 1) : points;
 }
 
-function shortened(args) {
+function shortened(args, countMax) {
   const isCount = (at) => args[at - 1] === "-n";
-  return args.map((arg, at) => (isCount(at) ? String(Math.min(arg, smokeCountMax)) : arg));
+  return args.map((arg, at) => (isCount(at) ? String(Math.min(arg, countMax)) : arg));
 }
 
 async function run(broker, whole, name) {
-  const args = isSmoke ? shortened(whole) : whole;
+  const args = isSmoke ? shortened(whole, smokeCountMax) : whole;
   const result = await runLoad(args, { broker, core: cores.load, name, timeoutS });
   const faults = faultsOf([result]);
   if (Object.keys(faults).length === 0) return result;
@@ -96,7 +98,7 @@ async function inOrder(costs, call) {
 async function warmUp(broker, series, forMs) {
   const costs = series.costs(series.points[0]);
   for (const untilMs = performance.now() + forMs; performance.now() < untilMs;) {
-    await inOrder(costs, ({ args }, name) => run(broker, args, name));
+    await inOrder(costs, ({ args }, name) => run(broker, shortened(args, warmCountMax), name));
   }
 }
 
