@@ -4,7 +4,7 @@
 //   --only qos1,store     some scenarios     --runs 3      --seconds 2
 //   --cores pinned,free   broker on one core and load on the other, both free, or both (--smoke: free)
 //   --dir bench-data      a folder on a real disk; tmpfs is refused
-//   --save NAME           keeps the lines, a table and a plot under this name in bench/results
+//   --save NAME           keeps the lines, a table and a plot under this name in bench/results, as it goes
 //   --perf                one more run of Flagstone under Linux's perf: its line says where the CPU went
 //   --smoke               every scenario once and small, on one start: shows that the bench works, and
 //                         judges no target
@@ -254,8 +254,10 @@ emit({ scenario: "conditions", ...facts, runs, seconds, isSmoke });
 const canPin = cpus().length > 1 && has("taskset");
 const turns = isSmoke ? [chosen()] : chosen().map((scenario) => [scenario]);
 for (const place of places.filter((one) => one !== "pinned" || canPin)) {
-  for (const scenarios of turns) await measureOnFresh(scenarios, brokers, place);
+  for (const scenarios of turns) {
+    await measureOnFresh(scenarios, brokers, place);
+    if (values.save !== undefined) save(values.save);
+  }
 }
 if (!isSmoke) process.stdout.write(`\n${peersTable(lines)}`);
-if (values.save !== undefined) save(values.save);
 process.exitCode = wrongRuns.length > 0 ? 1 : 0;

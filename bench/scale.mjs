@@ -3,7 +3,7 @@
 //   --only backlog,topics   some series      --max 1000000   points up to this
 //   --runs 9                the median of so many runs counts
 //   --dir bench-data        a folder on a real disk; tmpfs is refused
-//   --save NAME             keeps the lines, tables and plots under this name in bench/results
+//   --save NAME             keeps the lines, tables and plots under this name in bench/results, as it goes
 //   --perf                  one more run of each last point under Linux's perf: where its CPU went
 //   --smoke                 the first point of each series, once and small: shows that the bench works
 //
@@ -233,14 +233,16 @@ function save(name, done) {
 }
 
 const wanted = wantedBy(values.only, scaleSeries);
-const done = scaleSeries.filter((series) => wanted(series.name) && pointsOf(series).length > 0);
-if (done.length === 0) refuse("--max is below the first point of each series");
+const chosen = scaleSeries.filter((series) => wanted(series.name) && pointsOf(series).length > 0);
+if (chosen.length === 0) refuse("--max is below the first point of each series");
 if (values.perf && !has("perf")) refuse("--perf needs Linux's perf (Debian: linux-perf)");
 const root = await workDir(values.dir);
 buildLoad();
 const facts = await conditions(root);
 emit({ scenario: "conditions", ...facts, pinned: isPinned, runs, loadAverage: loadNow() });
-for (const series of done) await measure(series, join(root, series.name));
-if (!isSmoke) process.stdout.write(`\n${done.map(tableOf).join("\n")}`);
-if (values.save !== undefined) save(values.save, done);
+for (const [at, series] of chosen.entries()) {
+  await measure(series, join(root, series.name));
+  if (values.save !== undefined) save(values.save, chosen.slice(0, at + 1));
+}
+if (!isSmoke) process.stdout.write(`\n${chosen.map(tableOf).join("\n")}`);
 process.exitCode = isWrong ? 1 : 0;

@@ -42,6 +42,14 @@ groups:
           summary: "state of sessions of {{ $labels.instance }} cannot be written"
           action: It is tried again; after a crash clients get more repeats. The log of the node says why.
 
+      - alert: FlagstoneCheckpointsFail
+        expr: increase(flagstone_store_checkpoints_failed_total[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "checkpoints of {{ $labels.instance }} keep failing"
+          action: "Nothing is lost, but the log grows, and a start with it. `store.checkpoint_failed` in the log of the node says why."
+
       - alert: FlagstoneMessagesLost
         expr: increase(flagstone_broker_publishes_dropped_total{reason="not_stored"}[5m]) > 0
         labels: { severity: critical }

@@ -30,6 +30,8 @@ export interface AppendTarget {
 export class AppliedAppends {
   /** Replay passed a loss: streams of later entries may build on what is gone. */
   relearns = false;
+  /** TTVs that have gone into a slab. */
+  count = 0;
   readonly #target: AppendTarget;
 
   constructor(target: AppendTarget) {
@@ -57,7 +59,7 @@ export class AppliedAppends {
     const place = placeIn(slab, ttv.topic);
     assert(this.relearns || place.stream === item.stream, "a topic keeps its stream");
     slab.append(ttv, place);
-    counters.ttvsAppended++;
+    this.#countAppended(1);
     live.add(ttv, slab.generation, place.stream);
   }
 
@@ -105,7 +107,7 @@ export class AppliedAppends {
     slab.learn(item.learned, timeUs);
     item.committed(entry, endsAt);
     slab.append(item, place);
-    target.counters.ttvsAppended++;
+    this.#countAppended(1);
     target.live.add(item, slab.generation, place.stream);
     return true;
   }
@@ -127,11 +129,16 @@ export class AppliedAppends {
     return true;
   }
 
+  #countAppended(count: number): void {
+    this.count += count;
+    this.#target.counters.ttvsAppended += count;
+  }
+
   /** Stream by stream, each in one piece. */
   #append(slab: LogSlab, run: TtvRunSource, all: RunSpan): void {
-    const { live, counters } = this.#target;
+    const { live } = this.#target;
     const { places } = run;
-    counters.ttvsAppended += all.to - all.from;
+    this.#countAppended(all.to - all.from);
     for (let from = all.from, to = from; from < all.to; from = to) {
       const { stream } = places[from] as Place;
       for (to++; to < all.to && places[to]?.stream === stream; to++);

@@ -107,7 +107,7 @@ async function catchUp({ evidence }: DropParts, { logs, placed }: OpenDatabase):
 
 function storedIn({ logs, placed }: OpenDatabase): number {
   const followed = placed.reduce((sum, { followedCount }) => sum + followedCount, 0);
-  return logs.reduce((sum, { counters }) => sum + counters.ttvsAppended, followed);
+  return logs.reduce((sum, { appendedCount }) => sum + appendedCount, followed);
 }
 
 async function owedBy({ logs, record }: OpenDatabase, owedIn: DatabaseDropOptions["owedIn"]) {

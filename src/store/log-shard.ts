@@ -14,7 +14,6 @@ import {
   type ByteWriter,
   type CodedError,
   type Counters,
-  createCounters,
 } from "../base/index.ts";
 import type { KvEntry } from "../kv/index.ts";
 import type {
@@ -73,10 +72,12 @@ import { readStamped, Stamping } from "./stamped.ts";
 import type { WriterTable } from "./writers.ts";
 
 export const logShardCounterHelp = {
-  ttvsAppended: "TTVs applied, replayed ones included",
-  ttvsSkipped: "replayed TTVs whose generation is gone",
-  repeatsAnswered: "appends that evidence or a writer showed to be repeats",
+  ttvsAppended: "messages stored, those replayed at a start included",
+  ttvsSkipped: "replayed messages whose generation is gone",
+  repeatsAnswered: "appends that were not stored again: evidence or a writer showed a repeat",
 };
+
+export type LogShardCounters = Counters<typeof logShardCounterHelp>;
 
 export type LogShardParts = {
   readonly ordinal: number;
@@ -90,6 +91,7 @@ export type LogShardParts = {
   readonly withRoom: WithRoom;
   readonly room: Pick<BlockRoom, "keepsReplay">;
   readonly interest: UseTable;
+  readonly counters: LogShardCounters;
   readonly phase: (name: string) => void;
 };
 
@@ -98,7 +100,8 @@ const replayMemoryBytesMax = 32 * 1024 * 1024;
 
 export class LogShard implements ShardMachine, ShardSource, LogFront {
   readonly ordinal: number;
-  readonly counters: Counters<typeof logShardCounterHelp> = createCounters(logShardCounterHelp);
+  /** Of all log shards of its store. */
+  readonly counters: LogShardCounters;
   readonly #parts: LogShardParts;
   #state: LogState;
   /** Another one once this process was deposed: what an earlier reign decided is forgotten. */
@@ -119,6 +122,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
 
   constructor(parts: LogShardParts) {
     this.ordinal = parts.ordinal;
+    this.counters = parts.counters;
     this.#parts = parts;
     this.#state = parts.state;
     this.live = new LiveOffers(parts.interest, parts.ordinal, () => this.number);
@@ -143,6 +147,11 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
 
   get generations(): Generations {
     return this.#state.generations;
+  }
+
+  /** TTVs that it has applied since it was opened. */
+  get appendedCount(): number {
+    return this.#appends.count;
   }
 
   get holds(): HoldTable {

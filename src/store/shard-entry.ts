@@ -1,6 +1,6 @@
 // Entries of a shard on their way through its log, and who is told of their items.
 
-import { ByteWriter, type Counters, createCounters } from "../base/index.ts";
+import { ByteWriter, type Counters } from "../base/index.ts";
 import { EntryNames } from "./entry-names.ts";
 import type { Item } from "./machine.ts";
 
@@ -81,16 +81,15 @@ export class EntryMemory {
   }
 }
 
-const shardCounterHelp = {
-  itemsCooked: "items decided by this leader",
-  entriesProposed: "log entries proposed",
-  entriesApplied: "log entries applied, replayed ones included",
-  entriesLost: "log entries proposed here that another leader's took the place of",
-  checkpoints: "checkpoints committed",
-  checkpointsFailed: "checkpoints that did not come about",
+export const shardCounterHelp = {
+  itemsCooked: "appends, writes and commands that this node has decided as the leader of a shard",
+  entriesProposed: "entries of shards, of one item or many, that this node has put into the log",
+  entriesApplied: "entries of shards applied, replayed ones included",
+  entriesLost: "entries proposed here that another leader's took the place of",
+  checkpoints: "checkpoints of shards committed",
+  checkpointsFailed: "checkpoints of shards that did not come about",
   backlogsCopied: "times that entries were copied out of the log for want of a checkpoint",
-  callbackErrors: "faults of those who were told about their items",
+  callbackErrors: "errors thrown by those who were told that their append or write was done",
 };
 
-export const shardCounters = (): Counters<typeof shardCounterHelp> =>
-  createCounters(shardCounterHelp);
+export type ShardCounters = Counters<typeof shardCounterHelp>;

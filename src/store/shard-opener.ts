@@ -28,7 +28,7 @@ import { EvidenceTable } from "./evidence.ts";
 import type { GroupShard } from "./group-freeing.ts";
 import { HangWatch } from "./hang-watch.ts";
 import { HoldTable } from "./holds.ts";
-import { LogShard } from "./log-shard.ts";
+import { LogShard, logShardCounterHelp } from "./log-shard.ts";
 import type { LogState } from "./log-state.ts";
 import { visitLogged } from "./logged-ttvs.ts";
 import type { ShardMachine } from "./machine.ts";
@@ -45,6 +45,7 @@ import type { UseTable } from "./pools/filter-use.ts";
 import { rebuildLogStore, rebuildMapStore } from "./rebuild.ts";
 import { createRoomWait, isStoreShortage } from "./room-wait.ts";
 import { Shard } from "./shard.ts";
+import { shardCounterHelp } from "./shard-entry.ts";
 import { LocalLog, LogSender, type ShardLog, type ShardLogs } from "./shard-log.ts";
 import type { ShardStore } from "./shard-store.ts";
 import { openShardStore } from "./shard-store-open.ts";
@@ -94,8 +95,12 @@ export class ShardOpener {
   readonly time: StoreTime;
   readonly hangs: HangWatch;
   readonly sender: LogSender;
-  /** One set for all map shards: it does not go back when a database is dropped. */
-  readonly mapCounters = createCounters(mapCounterHelp);
+  /** One set for all shards: it does not go back when a database is dropped. */
+  readonly counters = createCounters({
+    ...shardCounterHelp,
+    ...logShardCounterHelp,
+    ...mapCounterHelp,
+  });
   readonly #parts: ShardOpenerParts;
   readonly #entries: OpenEntries;
   /** The database of each shard whose folder was asked for, and not removed. */
@@ -163,12 +168,7 @@ export class ShardOpener {
       const replica = { stage, loadWriters: () => WriterTable.open(store) };
       const room = new MapRoom(member, database.name);
       const slab = makeSlab(kv, left);
-      const map: MapShard = new MapShard(
-        slab,
-        room,
-        this.mapCounters,
-        isLocal ? undefined : replica,
-      );
+      const map: MapShard = new MapShard(slab, room, this.counters, isLocal ? undefined : replica);
       closer.own(map);
       await map.load();
       const shard = this.#makeShard(dir, store, map);
@@ -292,6 +292,7 @@ export class ShardOpener {
       phase,
       withRoom,
       room: this.#parts.blockRoom,
+      counters: this.counters,
       load: () => withRoom(load),
       state: await load(),
       stage: (source, facts) =>
@@ -440,6 +441,7 @@ export class ShardOpener {
       machine,
       member,
       logger,
+      counters: this.counters,
       foldsNames: this.#foldsNames,
       endTurn: member ? createPacer(() => member.group.flush, clock, add) : addMap,
       phase,

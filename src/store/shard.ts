@@ -33,7 +33,7 @@ import {
   mapItemsMax,
   neverProposed,
   type OpenEntry,
-  shardCounters,
+  type ShardCounters,
   type WaitingEntry,
 } from "./shard-entry.ts";
 import type { ShardEntry, ShardLog } from "./shard-log.ts";
@@ -51,6 +51,7 @@ export type ShardParts = {
   readonly time: CommitClock;
   readonly machine: ShardMachine;
   readonly logger: Logger;
+  readonly counters: ShardCounters;
   /** Whether entries may refer to publishers (entry-names.ts). */
   readonly foldsNames: () => boolean;
   /** Asks for a call of `flush`: at the end of this turn, unless its group lets it wait. */
@@ -64,7 +65,6 @@ export type ShardParts = {
 
 export class Shard {
   readonly number: number;
-  readonly counters = shardCounters();
   /** Commit time of the last item that this process has cooked. */
   cookedUs = 0;
   readonly #parts: ShardParts;
@@ -170,7 +170,7 @@ export class Shard {
         this.#appliedIndex = index;
         this.#appliedUs = timeUs;
         time.learn(timeUs);
-        this.counters.entriesApplied++;
+        this.#parts.counters.entriesApplied++;
       },
     });
     const { nextIndex, lost, isTailLost } = replayed;
@@ -237,7 +237,7 @@ export class Shard {
     items.push(item);
     entry.ends.push(writer.length);
     entry.count += count;
-    this.counters.itemsCooked += count;
+    this.#parts.counters.itemsCooked += count;
     const itemsMax = member?.itemsMax ?? mapItemsMax;
     if (writer.length >= entryBytesMax || entry.count >= itemsMax) this.flush();
     return timeUs;
@@ -261,7 +261,7 @@ export class Shard {
     this.#memory.lastBytes = payload.length;
     const index = log.lastIndex + 1;
     this.#waiting.push({ index, payload, writer, items, ends, told: 0, isEarlyTold: false });
-    this.counters.entriesProposed++;
+    this.#parts.counters.entriesProposed++;
     log.propose(entryKind.items, entry.names.version, payload);
     // A log that had failed before says nothing more of what it is given.
     if (this.#failure !== undefined) this.#tellAll(this.#failure);
@@ -307,7 +307,7 @@ export class Shard {
   async copyBacklog(): Promise<void> {
     const range = await this.#parts.log.copyBacklog();
     if (range === undefined) return;
-    this.counters.backlogsCopied++;
+    this.#parts.counters.backlogsCopied++;
     this.#parts.logger.warn("store.backlog_copied", { shard: this.number, ...range });
   }
 
@@ -321,7 +321,7 @@ export class Shard {
   }
 
   #countFault(fault: unknown): void {
-    this.counters.callbackErrors++;
+    this.#parts.counters.callbackErrors++;
     const fields = { shard: this.number, reason: toError(fault).message };
     this.#parts.logger.error("store.callback_failed", fields);
   }
@@ -429,14 +429,14 @@ export class Shard {
     }
     phase("checkpoint.committed");
     image.finish(true);
-    this.counters.checkpoints++;
+    this.#parts.counters.checkpoints++;
     log.release(store.releasableIndex);
     phase("checkpoint.released");
     tellStore({ event: "checkpoint", shard: this.number, index, timeUs });
   }
 
   #checkpointFailed(error: Error): void {
-    this.counters.checkpointsFailed++;
+    this.#parts.counters.checkpointsFailed++;
     if (this.#closedBy !== undefined) return;
     const fields = { shard: this.number, reason: error.message };
     this.#parts.logger.error("store.checkpoint_failed", fields);
@@ -494,7 +494,7 @@ export class Shard {
     }
     if (isFree && cooked !== undefined) this.#memory.giveBack(cooked.writer);
     this.#appliedIndex = index;
-    this.counters.entriesApplied++;
+    this.#parts.counters.entriesApplied++;
     this.#tellApplied();
   }
 
@@ -530,7 +530,7 @@ export class Shard {
     }
     time.learn(timeUs);
     this.#appliedIndex = entry.index;
-    this.counters.entriesApplied++;
+    this.#parts.counters.entriesApplied++;
     this.#tellApplied();
   }
 
@@ -538,7 +538,7 @@ export class Shard {
     const at = this.#waiting.findIndex((each) => each.index === index);
     const [entry] = at < 0 ? [] : this.#waiting.splice(at, 1);
     if (entry === undefined) return;
-    this.counters.entriesLost++;
+    this.#parts.counters.entriesLost++;
     this.#tellRest(entry, error);
   }
 

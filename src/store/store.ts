@@ -114,8 +114,8 @@ export class LocalStore implements Store {
   readonly readAhead: ReadAhead;
   readonly openSlabs: OpenSlabs;
   readonly slabCounters = createCounters(slabCounterHelp);
-  /** Counters of those who read slabs, and of map shards. */
-  readonly partCounters: Readonly<Record<"cache" | "blocks" | "slabs" | "open" | "maps", object>>;
+  /** Counters of those who read slabs, and of shards. */
+  readonly partCounters: Record<"cache" | "blocks" | "slabs" | "open" | "shards", object>;
   readonly evidence: EvidenceRouter;
   readonly operator: Operator;
   readonly #settings: StoreSettings;
@@ -179,7 +179,7 @@ export class LocalStore implements Store {
       blocks: reader.counters,
       slabs: this.slabCounters,
       open: this.openSlabs.counters,
-      maps: opener.mapCounters,
+      shards: opener.counters,
     };
     const onMoved = ({ ordinal, appliedUs }: ShardSource, tailUs: number): void => {
       this.#interest.mayHaveMatched(ordinal, appliedUs);

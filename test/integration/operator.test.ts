@@ -99,18 +99,21 @@ describe("the admin port", () => {
       expect(metricsReference(text)).toBe(await readFile(page, "utf8"));
     }));
 
-  test("what the shards of maps count is in the metrics, summed", () =>
+  test("what the shards count is in the metrics, summed", () =>
     operated(async ({ url, broker }) => {
       const scrape = async () => (await fetch(`${url}/metrics`)).text();
-      const keysIn = (text: string) =>
-        Number(/^flagstone_store_keys_written_total (\d+)$/m.exec(text)?.[1]);
+      const countIn = (text: string, name: string) =>
+        Number(new RegExp(`^flagstone_store_${name}_total (\\d+)$`, "m").exec(text)?.[1]);
       const publisher = await connect(broker.port, "p");
       const before = await scrape();
       for (let n = 0; n < 20; n++) {
         await publisher.publishAsync(`t/${n}`, "m", { qos: 1, retain: true });
       }
-      expect(keysIn(await scrape()) - keysIn(before)).toBe(20);
-      for (const name of ["conflicts", "transactions_refused", "guards_failed"]) {
+      const after = await scrape();
+      for (const name of ["keys_written", "items_cooked", "entries_applied"]) {
+        expect(countIn(after, name) - countIn(before, name), name).toBe(20);
+      }
+      for (const name of ["conflicts", "guards_failed", "checkpoints_failed", "ttvs_appended"]) {
         expect(before).toContain(`\nflagstone_store_${name}_total 0\n`);
       }
       await publisher.endAsync();

@@ -175,10 +175,10 @@ async function itemsEach(work: () => Promise<void>): Promise<number> {
   const cook = vi.spyOn(Shard.prototype, "cook");
   onTestFinished(() => cook.mockRestore());
   await work();
-  const all = (cook.mock.contexts as Shard[]).map(({ counters }) => counters);
-  const { itemsCooked, entriesProposed } = all.sort((a, b) => b.itemsCooked - a.itemsCooked)[0]!;
-  expect(itemsCooked).toBeGreaterThanOrEqual(burst.length);
-  return itemsCooked / entriesProposed;
+  const all = Map.groupBy(cook.mock.contexts as Shard[], (shard) => shard);
+  const items = [...all.values()].sort((a, b) => b.length - a.length)[0]!;
+  expect(items.length).toBeGreaterThanOrEqual(burst.length);
+  return items.length / items[0]!.appliedIndex;
 }
 
 test("a burst of retained messages takes few entries, none of them long", async () => {

@@ -1,10 +1,11 @@
 import { describe, expect, test } from "vitest";
-import { type ByteWriter, SimClock } from "../../../src/base/index.ts";
+import { type ByteWriter, createCounters, SimClock } from "../../../src/base/index.ts";
 import type { WriteAheadLog } from "../../../src/log/index.ts";
 import { CommitClock, StoreTime } from "../../../src/store/commit-clock.ts";
 import { storeErrors } from "../../../src/store/errors.ts";
 import type { AppendOutcome, LocalStore } from "../../../src/store/index.ts";
 import { Shard, type ShardParts } from "../../../src/store/shard.ts";
+import { shardCounterHelp } from "../../../src/store/shard-entry.ts";
 import type { ShardLogHandlers } from "../../../src/store/shard-log.ts";
 import { firstCheckpoint } from "../../../src/store/shard-store.ts";
 import { WriteGate } from "../../../src/store/write-gate.ts";
@@ -322,6 +323,7 @@ test("everybody hears of a log that fails between two entries of one turn", () =
   const parts = {
     ...{ log, store: { checkpoint: firstCheckpoint }, machine: {}, logger: quiet },
     time: new CommitClock(new StoreTime(new SimClock(), quiet)),
+    counters: createCounters(shardCounterHelp),
     foldsNames: () => true,
     ...{ endTurn: () => undefined, phase: () => undefined, onFailure: () => undefined },
   };
