@@ -107,13 +107,13 @@ export async function prepareServing(
   context.began("loading the filters of durable sessions");
   await broker.load();
   store.useConsumed(() => {
-    if (isShared) {
-      const look = createUnreadLook(store, clock, { passesDropped: true });
-      return consumedFloors(store, broker.sessions, look);
-    }
-    const oldestUs = (shard: number) => store.operator.generations(shard)[0]?.fromUs ?? 0;
-    const keptFromUs = new Map(store.logShards.map((shard) => [shard, oldestUs(shard)]));
-    return consumedFloors(store, broker.sessions, undefined, keptFromUs);
+    const look = isShared ? createUnreadLook(store, clock, { passesDropped: true }) : undefined;
+    // Of the shards that are open. A replica that lags has dropped less, and so frees less.
+    const shards = [...store.tail().keys()];
+    const oldestUs = (shard: number): number =>
+      store.operator.generations(shard).find(({ state }) => state !== "dropping")?.fromUs ?? 0;
+    const keptFromUs = new Map(shards.map((shard) => [shard, oldestUs(shard)]));
+    return consumedFloors(store, broker.sessions, look, keptFromUs);
   });
   return {
     rules: security.rules,

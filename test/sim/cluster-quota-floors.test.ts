@@ -1,7 +1,8 @@
 // A member that has not seen messages pass takes every filter to have matched. That keeps no quota
 // full, and frees nothing that is owed (docs/decisions/011-quotas.md).
 
-import { expect, onTestFinished, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
+import { LocalStore } from "../../src/store/store.ts";
 import { MqttCluster } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
 
@@ -71,4 +72,36 @@ test("what has matched within the copy is kept for it", async () => {
   const idle = await SimClient.connect(cluster.machine("c"), "idle");
   await cluster.clock.advance(2_000);
   expect(idle.payloads("rare")).toEqual(["owed"]);
+});
+
+test("a message in flight holds the floor at each member until it is dropped", async () => {
+  const useConsumed = vi.spyOn(LocalStore.prototype, "useConsumed");
+  onTestFinished(() => useConsumed.mockRestore());
+  const cluster = new MqttCluster(1, { databases: { messages: { shards: 1 } } });
+  onTestFinished(() => cluster.end());
+  await cluster.start();
+  const [{ clock }, a] = [cluster, cluster.machine("a")];
+  const { store } = a.parts!;
+  const shard = store.logShards[0]!;
+  const away = await SimClient.connect(a, "away");
+  away.isMute = true;
+  await away.ask(subscribePacket("rare", 2), "suback");
+  const writer = await SimClient.connect(a, "writer");
+  const publish = async (packetId: number): Promise<number> => {
+    await writer.ask(publishPacket("rare", "held", 2, { packetId }), "pubrec");
+    const timeUs = store.tail().get(shard)!;
+    await clock.complete(store.rotate());
+    return timeUs;
+  };
+  const [firstUs, secondUs] = [await publish(1), await publish(2)];
+  await clock.advance(500);
+  away.drop();
+  const floors = async () => {
+    await clock.advance(500);
+    const all = await clock.complete(Promise.all(useConsumed.mock.calls.map(([look]) => look())));
+    return all.map((each) => each.get(shard));
+  };
+  expect(await floors()).toEqual(Array(3).fill(firstUs - 1));
+  await clock.complete(store.dropUntil(secondUs - 1));
+  expect(await floors()).toEqual(Array(3).fill(secondUs - 1));
 });

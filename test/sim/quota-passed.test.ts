@@ -1,8 +1,10 @@
 // What a connected reader has passed without sending it does not keep a quota full, nor what
 // retention took from one that is away: floors are read from stored cursors (decision 011).
 
-import { expect, onTestFinished, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 import { createSettings } from "../../src/node/config/config.ts";
+import { ShardOpener } from "../../src/store/shard-opener.ts";
+import { LocalStore } from "../../src/store/store.ts";
 import { BrokerMachine, smallSettingsOf } from "../support/broker-machine.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
 
@@ -100,4 +102,17 @@ test.each(["rare", "$share/g/rare"])("but what has come for %s since is kept", a
   const back = await SimClient.connect(machine, "away");
   await machine.clock.advance(2_000);
   expect(back.payloads("rare")).toEqual(["owed"]);
+});
+
+test("room is made while a new database is being opened", async () => {
+  onTestFinished(() => void vi.restoreAllMocks());
+  const started = vi.spyOn(LocalStore.prototype, "start");
+  const machine = await start();
+  const { operator } = started.mock.contexts[0] as LocalStore;
+  const writer = await SimClient.connect(machine, "writer");
+  await writer.ask(subscribePacket("t", 1), "suback");
+  // Its shard is among those of the store, and does not open.
+  vi.spyOn(ShardOpener.prototype, "openLog").mockReturnValueOnce(new Promise(() => undefined));
+  void operator.createDatabase({ name: "slow", shards: 1, topics: ["s"] });
+  expect(await flood(writer)).toBe(floodCount);
 });
