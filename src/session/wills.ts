@@ -142,15 +142,18 @@ export class WillFirer {
 
   /** REQUIRES: the client's turn. Never rejects. */
   async publish(marked: MarkedWill): Promise<void> {
-    const { wills, counters, owner } = this.#context;
+    const { store, wills, counters, owner } = this.#context;
     const { will, clientId, user } = marked.record;
     if (marked.attempts++ === 0 && this.#isBehind(marked)) await this.#publishPending(clientId);
     try {
       if (this.#isBehind(marked)) throw sessionErrors.willBehind();
       if (!(await this.#isLeft(marked))) return;
+      const wasOpen = marked.record.writerEpoch !== 0;
       const stamp = await this.#stampOf(marked);
       const isOwed = owner && stamp && (() => this.#isMarked(clientId, stamp.name));
-      await wills.publishWill(will, clientId, user, stamp, isOwed);
+      // Whoever opened the writer may have published it, and by other routes than those known here.
+      const isOut = wasOpen && stamp && (await store.hasAppended?.(stamp, clientId));
+      if (!isOut) await wills.publishWill(will, clientId, user, stamp, isOwed);
       counters.willsPublished++;
     } catch (error) {
       if (!isFinal(error, marked)) {
@@ -249,10 +252,6 @@ export class WillFirer {
         record.writerEpoch = 0;
         throw error;
       }
-    } else if (store.isShared) {
-      // Another node may have published it, in a database that is new: this one has to know.
-      await store.catalogueBarrier?.();
-      await store.barrier(store.shardOf(will.topic, clientId));
     }
     return { name: key, epoch: record.writerEpoch, sequence: 1 };
   }

@@ -526,6 +526,11 @@ export interface Store {
     publisher: string,
     topic?: string,
   ): Promise<number | undefined> | undefined;
+  /**
+   * Whether something was appended under this stamp, at any node and wherever its topic led then.
+   * @throws what a barrier throws.
+   */
+  hasAppended?(stamp: WriterStamp, publisher: string): Promise<boolean>;
   /** Forgets a writer that appends nothing more. Resolves when durable. */
   closeWriter(name: string, publisher: string, topic?: string): Promise<void>;
   /** Why appends would not be taken now: full disk, quota, write buffer at its brim, failure. */

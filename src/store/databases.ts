@@ -15,7 +15,7 @@ import {
   toError,
 } from "../base/index.ts";
 import type { WriteAheadLog } from "../log/index.ts";
-import type { MapShard as MapShardFace, ShardNumber, Ttv, TtvRef } from "./api.ts";
+import type { MapShard as MapShardFace, ShardNumber, Ttv, TtvRef, WriterStamp } from "./api.ts";
 import { invalid, isWhole } from "./arguments.ts";
 import {
   alterRecord,
@@ -164,6 +164,25 @@ export class Databases {
       if (logs.length > 0 && record.name !== defaultDatabase) found.push(shardOf(logs, publisher));
     }
     return found;
+  }
+
+  /** A writer's results are where its topics go. */
+  writerShard(publisher: string, topic: string | undefined): LogFront {
+    if (topic === undefined) return this.home(publisher);
+    return shardOf(this.byTopic(topic).logFronts, publisher);
+  }
+
+  /** In any of the publisher's shards, each behind `barrier`. */
+  async hasAppended(
+    stamp: WriterStamp,
+    publisher: string,
+    barrier: (shard: ShardNumber) => Promise<void> | undefined,
+  ): Promise<boolean> {
+    const results = [this.home(publisher), ...this.others(publisher)].map(async (log) => {
+      await barrier(log.number);
+      return log.askWriterResult?.(stamp) ?? log.writerResult(stamp);
+    });
+    return (await Promise.all(results)).some((timeUs) => timeUs !== undefined);
   }
 
   /** The open database that a topic is routed to. */

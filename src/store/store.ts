@@ -50,7 +50,6 @@ import { storeErrors } from "./errors.ts";
 import { EvidenceRouter } from "./evidence-router.ts";
 import type { PlacedLog } from "./far/placed-log.ts";
 import { createPlacing } from "./far/placing.ts";
-import type { LogFront } from "./fronts.ts";
 import { type Group, groupCounterHelp } from "./group.ts";
 import type { ConsumedFloors } from "./group-freeing.ts";
 import { Groups } from "./groups.ts";
@@ -412,19 +411,24 @@ export class LocalStore implements Store {
   }
 
   openWriter(name: string, publisher: string, topic?: string): Promise<number> {
-    return this.#writerShard(publisher, topic).openWriter(name);
+    return this.#databases.writerShard(publisher, topic).openWriter(name);
   }
 
   writerResult(stamp: WriterStamp, publisher: string, topic?: string): number | undefined {
-    return this.#writerShard(publisher, topic).writerResult(stamp);
+    return this.#databases.writerShard(publisher, topic).writerResult(stamp);
   }
 
   askWriterResult(stamp: WriterStamp, publisher: string, topic?: string) {
-    return this.#writerShard(publisher, topic).askWriterResult?.(stamp);
+    return this.#databases.writerShard(publisher, topic).askWriterResult?.(stamp);
+  }
+
+  async hasAppended(stamp: WriterStamp, publisher: string): Promise<boolean> {
+    await this.catalogueBarrier();
+    return this.#databases.hasAppended(stamp, publisher, (shard) => this.barrier(shard));
   }
 
   closeWriter(name: string, publisher: string, topic?: string): Promise<void> {
-    return this.#writerShard(publisher, topic).closeWriter(name);
+    return this.#databases.writerShard(publisher, topic).closeWriter(name);
   }
 
   get isShared(): boolean {
@@ -552,12 +556,6 @@ export class LocalStore implements Store {
 
   #homeGroup(): Group {
     return this.#databases.find(defaultDatabase)?.group ?? this.#groups.of(defaultDatabase);
-  }
-
-  /** A writer's results are where its topics go. */
-  #writerShard(publisher: string, topic: string | undefined): LogFront {
-    if (topic === undefined) return this.#databases.home(publisher);
-    return shardOf(this.#databases.byTopic(topic).logFronts, publisher);
   }
 
   #retained({ record, logs, placed, group }: OpenDatabase): RetainedDatabase {

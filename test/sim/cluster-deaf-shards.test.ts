@@ -5,6 +5,7 @@ import type { ConnectPacket } from "../../src/mqtt/index.ts";
 import { Calls } from "../../src/node/embed/calls.ts";
 import { readHistory } from "../../src/node/embed/history.ts";
 import { InsideFace } from "../../src/node/embed/inside.ts";
+import { groupKeys } from "../../src/session/keys.ts";
 import { storeError } from "../support/fake-store.ts";
 import { group, sessionsAt } from "../support/group-cluster.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
@@ -40,9 +41,13 @@ type Store = NonNullable<MqttMachine["parts"]>["store"];
 const retain = (client: SimClient, topic: string, text: string) =>
   client.ask(publishPacket(topic, text, 1, { retain: true }), "puback");
 
-test.each(["entry", "database"])(
-  "a will that has gone out is not repeated by a node that lacks its %s",
-  async (lacked) => {
+test.each([
+  ["lacks its entry", "entry", "late"],
+  ["lacks its database", "database", "late"],
+  ["knows a newer database for it than the first did", "database", "other"],
+] as const)(
+  "a will that has gone out is not repeated by a node that %s",
+  async (_, lacked, deaf) => {
     const started = await start("will", (store) =>
       lacked === "entry" ? store.shardOf("state", "one") : meta,
     );
@@ -63,10 +68,10 @@ test.each(["entry", "database"])(
     vi.spyOn(state, "write").mockImplementation((rows, ...rest) => {
       if (!rows.some(({ key, value }) => key.startsWith("fire/") && !value)) write(rows, ...rest);
     });
-    const hear = late.deafen(shard);
+    const hear = started[deaf].deafen(shard);
     if (lacked === "database") {
       await clock.complete(
-        other.parts!.store.operator.createDatabase({ ...metrics, topics: ["state"] }),
+        leader.parts!.store.operator.createDatabase({ ...metrics, topics: ["state"] }),
       );
     }
     one.drop();
@@ -134,6 +139,66 @@ test("so it does where the group has ended while its node was cut off", async ()
   hear();
   await clock.advance(5_000);
   expect(member.payloads("t").at(-1)).toBe("after");
+});
+
+test.each(["has come", "was reached anew"])(
+  "and where the end was on its way when the member %s",
+  async (how) => {
+    const started = await start("ending", (store) => store.state(group).number);
+    const { cluster, clock, shard, idOf, leader, late } = started;
+    const last = await SimClient.connect(leader, idOf("last"));
+    await last.ask(subscribePacket(group, 1), "suback");
+    const member = await SimClient.connect(late, idOf("member"), clean);
+    const publisher = await SimClient.connect(late, idOf("publisher"), clean);
+    let heal: (() => void) | undefined;
+    if (how === "was reached anew") {
+      await member.ask(subscribePacket(group, 1), "suback");
+      heal = cluster.cut(late);
+      // The dealer stays when leaders are made even.
+      vi.spyOn(leader.stateGroup(group)!, "transfer").mockReturnValue();
+    }
+    // The dealer has decided, and its next write takes its time.
+    const state = leader.parts!.store.state(group);
+    const write = state.write.bind(state);
+    let end: (() => void) | undefined;
+    vi.spyOn(state, "write").mockImplementation((rows, ...rest) => {
+      if (end !== undefined || rows[0]?.key !== groupKeys(group).claim) write(rows, ...rest);
+      else end = () => write(rows, ...rest);
+    });
+    await last.ask(unsubscribe, "unsuback");
+    await clock.runUntil(() => end !== undefined, 20_000);
+    if (heal === undefined) await member.ask(subscribePacket(group, 1), "suback");
+    else heal();
+    await cluster.settled();
+    await publisher.ask(publishPacket("t", "passes a barrier", 1), "puback");
+    await clock.advance(500);
+
+    const hear = late.deafen(shard);
+    end!();
+    await clock.advance(500);
+    expect(sessionsAt(leader).sharedGroups.list({}, { countMax: 1 }).groups).toEqual([]);
+    await publisher.ask(publishPacket("t", "m", 1), "puback");
+    hear();
+    await clock.advance(2_000);
+    expect(member.payloads("t").at(-1)).toBe("m");
+  },
+);
+
+test("evidence that a removal has left in an unknown database is not that of a later session", async () => {
+  const { clock, leader, late } = await start("evidence", () => meta);
+  const reader = await SimClient.connect(leader, "reader");
+  await reader.ask(subscribePacket("m/#", 1), "suback");
+  const hear = late.deafen(meta);
+  await clock.complete(leader.parts!.store.operator.createDatabase(metrics));
+  const first = await SimClient.connect(leader, "p");
+  await first.ask(publishPacket("m/1", "first", 2), "pubrec");
+  await SimClient.connect(late, "p", { cleanStart: true });
+  expect(late.parts!.store.operator.databases()).toHaveLength(3);
+  hear();
+  const later = await SimClient.connect(leader, "p");
+  await later.ask(publishPacket("m/1", "second", 2), "pubrec");
+  await clock.advance(500);
+  expect(reader.payloads("m/1")).toEqual(["first", "second"]);
 });
 
 /** Only `late` does not know the database of the message that waits for `s`, whose window is full. */

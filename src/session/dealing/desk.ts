@@ -109,7 +109,7 @@ export class Desk implements MemberGroup {
     }
     // One that makes the group durable takes no turns until it is: its first round will say so.
     const isEarly = keepsGroup({ member, subscription });
-    if (!isEarly) this.live.doubt();
+    if (!isEarly) this.live.doubt(this.seating());
     if (!isEarly || this.#parts.rows.isClaimed(this.#parts.name)) {
       this.live.connect(member, subscription);
     }
@@ -123,7 +123,11 @@ export class Desk implements MemberGroup {
 
   /** A node is reached anew: its dealer may have given up the members here. */
   rejoined(): void {
-    if (!this.#seats.values().every(keepsGroup)) this.live.doubt();
+    if (this.#seats.values().every(keepsGroup)) return;
+    this.#toldSeat = 0;
+    this.#heardSeat = 0;
+    this.#changeSeats();
+    this.live.doubt(this.seating());
   }
 
   freed(member: Member): boolean {

@@ -30,8 +30,8 @@ export class LiveShare extends SharedGroup {
   /** Of the first that wait: they came before the barrier that is under way. */
   #askedCount = 0;
   #isDeciding = false;
-  /** Reasons to doubt the start that this replica shows, of which no barrier has followed yet. */
-  #doubtCount = 0;
+  /** The last reason to doubt the start that this replica shows, until a barrier has ended it. */
+  #doubt: { readonly isHeard: () => boolean } | undefined;
 
   constructor(context: SessionContext, rows: GroupRows, name: string) {
     super(context, { name, filter: sharedTopicFilter(name) ?? name });
@@ -47,13 +47,17 @@ export class LiveShare extends SharedGroup {
     super.connect(member, binds ? { ...subscription, qos: 1 } : subscription);
   }
 
-  /** The group may have ended without a member here, and this replica may not know yet. */
-  doubt(): void {
-    this.#doubtCount++;
+  /**
+   * The group may have ended without a member here, and this replica may not know yet. Until a dealer
+   * has heard of them it may still end, also behind a barrier.
+   */
+  doubt(isHeard: () => boolean): void {
+    this.#doubt = { isHeard };
   }
 
   override deliver(message: Ttv, _subscriptions: readonly Subscription[], stored: boolean): void {
-    const start = stored && this.#doubtCount === 0 ? this.#rows.start(this.#startKey) : undefined;
+    const start =
+      stored && this.#doubt === undefined ? this.#rows.start(this.#startKey) : undefined;
     // Not into the line: a steady stream would keep the barriers going.
     if (this.#isDealtByCursor(message, start)) return;
     const isKnown = !stored || start !== undefined;
@@ -88,7 +92,7 @@ export class LiveShare extends SharedGroup {
     this.#isDeciding = true;
     while (this.#waiting.length > 0) {
       this.#askedCount = this.#waiting.length;
-      const doubtCount = this.#doubtCount;
+      const ending = this.#doubt?.isHeard() ? this.#doubt : undefined;
       // Without a quorum it is asked again, for as long as somebody is here.
       const found = await readStart(store, this.clientId).catch(() => "unknown" as const);
       const isOpen = found === "beginning" || found === "unknown";
@@ -96,7 +100,7 @@ export class LiveShare extends SharedGroup {
         await sleep(clock, settings.retryDelayMs);
         continue;
       }
-      if (!isOpen) this.#doubtCount -= doubtCount;
+      if (!isOpen && this.#doubt === ending) this.#doubt = undefined;
       // Out of the account first: dealing may make queues give way, this one too.
       const decided = this.#waiting.splice(0, this.#askedCount);
       for (const { message } of decided) this.#account.remove(message);
