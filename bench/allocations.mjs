@@ -147,5 +147,6 @@ const dir = join(await workDir(values.dir), "scenario");
 buildLoad();
 for (const scenario of scenarios) {
   if (scenario.args === undefined) continue;
-  if (wanted(scenario.name)) await measure(scenario);
+  const behind = scenarios.find(({ of }) => of === scenario.name);
+  if (wanted(scenario.name) || (behind && wanted(behind.name))) await measure(scenario);
 }

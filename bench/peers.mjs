@@ -4,7 +4,8 @@
 //   --only qos1,store     some scenarios     --runs 3      --seconds 2
 //   --cores pinned,free   broker on one core and load on the other, both free, or both (--smoke: free)
 //   --dir bench-data      a folder on a real disk; tmpfs is refused
-//   --save NAME           keeps the lines, a table and a plot under this name in bench/results, as it goes
+//   --save NAME           keeps the lines, a table and a plot under this name in bench/results;
+//                         until the end, as NAME-partial
 //   --perf                one more run of Flagstone under Linux's perf: its line says where the CPU went
 //   --smoke               every scenario once and small, on one start: shows that the bench works, and
 //                         judges no target
@@ -13,13 +14,13 @@
 // A line holds the median run, all rates, and what that run cost. A line with lost, doubled,
 // reordered or unanswered messages is wrong whatever its rate; one of Flagstone ends the bench with 1.
 
-import { mkdirSync, rmSync, writeFileSync } from "node:fs";
+import { rmSync } from "node:fs";
 import { cpus } from "node:os";
 import { join } from "node:path";
-import { fileURLToPath } from "node:url";
 import { readArguments, refuse, wantedBy, workDir } from "./support/arguments.mjs";
 import { brokersOf, installPeers, startBroker } from "./support/brokers.mjs";
 import { diskCounters, diskWork, logSyncs } from "./support/disk.mjs";
+import { saveLines, say } from "./support/lines.mjs";
 import { buildLoad, faultsOf, handledBy, latencyOf, median, runLoad } from "./support/load.mjs";
 import { conditions, has, loadNow, rested, settle, watchStolen } from "./support/machine.mjs";
 import { peersPlot, peersTable } from "./support/peer-report.mjs";
@@ -42,7 +43,6 @@ const runs = isSmoke ? 1 : Number(values.runs);
 const seconds = isSmoke ? 0.1 : Number(values.seconds);
 const countMax = 2_000_000;
 const smokeCountMax = 2000;
-const results = fileURLToPath(new URL("results", import.meta.url));
 const wanted = wantedBy(values.only, peerScenarios);
 const root = await workDir(values.dir);
 const lines = [];
@@ -54,7 +54,7 @@ let runNumber = 0;
 
 function emit(line) {
   lines.push(line);
-  process.stdout.write(`${JSON.stringify(line)}\n`);
+  say(line);
 }
 
 /** Any build of it, also one that is embedded or below Aedes. */
@@ -234,12 +234,10 @@ async function measureOnFresh(scenarios, brokers, place) {
   }
 }
 
-function save(name) {
-  mkdirSync(results, { recursive: true });
-  const at = (ending) => join(results, `${name}.${ending}`);
-  writeFileSync(at("json"), `${lines.map((line) => JSON.stringify(line)).join("\n")}\n`);
-  writeFileSync(at("md"), peersTable(lines));
-  writeFileSync(at("svg"), peersPlot(lines));
+function save({ isPartial }) {
+  if (values.save === undefined) return;
+  const others = { ".md": peersTable(lines), ".svg": peersPlot(lines) };
+  saveLines(values.save, { others, isPartial });
 }
 
 const places = (values.cores ?? (isSmoke ? "free" : "pinned,free")).split(",");
@@ -256,8 +254,9 @@ const turns = isSmoke ? [chosen()] : chosen().map((scenario) => [scenario]);
 for (const place of places.filter((one) => one !== "pinned" || canPin)) {
   for (const scenarios of turns) {
     await measureOnFresh(scenarios, brokers, place);
-    if (values.save !== undefined) save(values.save);
+    save({ isPartial: true });
   }
 }
 if (!isSmoke) process.stdout.write(`\n${peersTable(lines)}`);
+save({ isPartial: false });
 process.exitCode = wrongRuns.length > 0 ? 1 : 0;

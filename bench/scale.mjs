@@ -3,7 +3,8 @@
 //   --only backlog,topics   some series      --max 1000000   points up to this
 //   --runs 9                the median of so many runs counts
 //   --dir bench-data        a folder on a real disk; tmpfs is refused
-//   --save NAME             keeps the lines, tables and plots under this name in bench/results, as it goes
+//   --save NAME             keeps the lines, tables and plots under this name in bench/results;
+//                           until the end, as NAME-partial
 //   --perf                  one more run of each last point under Linux's perf: where its CPU went
 //   --smoke                 the first point of each series, once and small: shows that the bench works
 //
@@ -12,13 +13,13 @@
 // begins with the same load, uncounted: a broker that has waited is slow at first. A growth above what
 // a series allows is only printed: machines differ. Lost, doubled or reordered messages are errors.
 
-import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { readFileSync, rmSync } from "node:fs";
 import { cpus } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { fileURLToPath } from "node:url";
 import { readArguments, refuse, wantedBy, workDir } from "./support/arguments.mjs";
 import { brokerOf, startBroker } from "./support/brokers.mjs";
+import { saveLines, say } from "./support/lines.mjs";
 import { buildLoad, faultsOf, handledBy, median, runLoad } from "./support/load.mjs";
 import { conditions, has, loadNow, rested, settle } from "./support/machine.mjs";
 import { forgetNames, perfNodeArgs, profileOf, recording } from "./support/perf.mjs";
@@ -38,7 +39,6 @@ const isSmoke = values.smoke;
 const runs = isSmoke ? 1 : Number(values.runs);
 const isPinned = !isSmoke && cpus().length > 1 && has("taskset");
 const cores = isPinned ? { broker: 0, load: 1 } : {};
-const results = fileURLToPath(new URL("results", import.meta.url));
 /** Slow points take their time: a million sessions, ten million messages. */
 const timeoutS = 600;
 /** A compiler that shares the one core with the broker takes seconds to finish. */
@@ -54,7 +54,7 @@ let runNumber = 0;
 
 function emit(line) {
   lines.push(line);
-  process.stdout.write(`${JSON.stringify(line)}\n`);
+  say(line);
 }
 
 function pointsOf(series) {
@@ -222,14 +222,11 @@ function plotOf(series) {
   return linePlot({ title, xLabel: series.name, yLabel: "CPU us/message", series: plotted });
 }
 
-function save(name, done) {
-  mkdirSync(results, { recursive: true });
-  const text = lines.map((line) => JSON.stringify(line)).join("\n");
-  writeFileSync(join(results, `${name}.json`), `${text}\n`);
-  writeFileSync(join(results, `${name}.md`), done.map(tableOf).join("\n"));
-  for (const series of done) {
-    writeFileSync(join(results, `${name}-${series.name}.svg`), plotOf(series));
-  }
+function save(done) {
+  if (values.save === undefined) return;
+  const others = { ".md": done.map(tableOf).join("\n") };
+  for (const series of done) others[`-${series.name}.svg`] = plotOf(series);
+  saveLines(values.save, { others, isPartial: done.length < chosen.length });
 }
 
 const wanted = wantedBy(values.only, scaleSeries);
@@ -242,7 +239,7 @@ const facts = await conditions(root);
 emit({ scenario: "conditions", ...facts, pinned: isPinned, runs, loadAverage: loadNow() });
 for (const [at, series] of chosen.entries()) {
   await measure(series, join(root, series.name));
-  if (values.save !== undefined) save(values.save, chosen.slice(0, at + 1));
+  save(chosen.slice(0, at + 1));
 }
 if (!isSmoke) process.stdout.write(`\n${chosen.map(tableOf).join("\n")}`);
 process.exitCode = isWrong ? 1 : 0;

@@ -53,6 +53,7 @@ async function saved(name: string, args: readonly string[]) {
     rmSync(join(results, file));
   }
   expect(files[".json"]).toBe(lines.map((line) => `${JSON.stringify(line)}\n`).join(""));
+  expect(Object.keys(files).join()).not.toContain("partial");
   return { code, lines, files };
 }
 
@@ -90,6 +91,19 @@ test.each([
   for (const part of parts) expect(table).toContain(part);
 });
 
+test("what a bench has so far is kept beside an earlier result of that name", async () => {
+  const { saveLines } = await support("lines");
+  const name = `smoke-partial-${process.pid}`;
+  const at = (ending: string) => join(root, "bench/results", name + ending);
+  onTestFinished(() => {
+    for (const ending of [".json", ".md", "-partial.json", "-partial.md"]) rmSync(at(ending));
+  });
+  saveLines(name, { others: { ".md": "earlier" } });
+  saveLines(name, { others: { ".md": "so far" }, isPartial: true });
+  expect(readFileSync(at(".md"), "utf8")).toBe("earlier");
+  expect(readFileSync(at("-partial.md"), "utf8")).toBe("so far");
+});
+
 test("a store whose acks do not come has a fault in its own result", async () => {
   const { buildLoad, faultsOf, runLoad } = await support("load");
   const answers: Record<number, number[]> = { 16: [0x20, 2, 0, 0], 130: [0x90, 3, 0, 1, 1] };
@@ -117,7 +131,8 @@ test("a bench leaves what is in its --dir, and nothing of its own", async () => 
   mkdirSync(dir, { recursive: true });
   writeFileSync(join(dir, "mine"), "");
   const small = ["--dir", dir, "--messages", "100", "--only"];
-  expect((await bench("allocations", [...small, "qos0"])).lines).toHaveLength(1);
+  const { lines } = await bench("allocations", [...small, "replay"]);
+  expect(lines.map(({ scenario }) => scenario)).toEqual(["store", "replay"]);
   expect(await bench("allocations", [...small, "nosuch"])).toEqual({ code: 2, lines: [] });
   expect(readdirSync(dir)).toEqual(["mine"]);
 });

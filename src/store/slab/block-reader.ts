@@ -42,7 +42,7 @@ export const blockReaderCounterHelp = {
   fleetReadWaits: "reads of blocks that waited behind those of a fleet that catches up",
   blocksLost: "damaged or missing blocks that readers were told about",
   blocksFetched: "damaged or missing blocks that another replica gave",
-  blocksNotReplaced: "of these, blocks that could not be written in the place of the damaged ones",
+  blocksNotReplaced: "fetched blocks that could not be written in the place of the damaged ones",
 };
 
 /** A write buffer of LevelDB, as log and as table. */
