@@ -300,7 +300,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     if (this.#closed) return false;
     const taken = this.#take(ttv);
     if (taken) this.#pass(ttv);
-    else this.#stall(ttv.ref.shard);
+    else this.#stall(ttv);
     if (this.#reservation.wanted) this.#changed(this.#reservation.urgent);
     return taken;
   }
@@ -349,9 +349,11 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     this.#changed(false);
   }
 
-  #stall(shard: number): void {
+  /** The next reader begins here: it would count again what this one has found missing before it. */
+  #stall({ ref, timeUs }: DeliverableTtv): void {
+    this.#cursor.set(ref.shard, timeUs - 1);
     this.#waits = true;
-    this.#atTail.delete(shard);
+    this.#atTail.delete(ref.shard);
   }
 
   #adoptPositions(): void {

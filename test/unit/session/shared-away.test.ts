@@ -165,3 +165,25 @@ test.each(["stays", "leaves"])("and by one whose slow member %s during the drop"
   await world.advance(1_000);
   expect(summaryOf(world).dropped).toBe(3);
 });
+
+test("what a packing took is counted once, however often a member without room comes", async () => {
+  const { world, member } = await startAway();
+  const { operator } = storeOf(world);
+  for (let n = 0; n < 20; n++) await world.publish("p", "t/1", "brief", { expiryS: 1 });
+  await world.publish("p", "t/1", "kept");
+  await world.clock.complete(operator.rotate());
+  await world.advance(2_000);
+  await world.clock.complete(operator.repack({ all: true }));
+  member.areRulesStale = true;
+  for (const end of [() => world.advance(6_000), () => world.crash()]) {
+    await member.connect();
+    await world.advance(200);
+    await member.drop();
+    await end();
+  }
+  member.areRulesStale = false;
+  await member.connect();
+  await world.advance(200);
+  expect(payloadsOf(member)).toEqual(["kept"]);
+  expect(summaryOf(world).dropped).toBe(20);
+});
