@@ -146,6 +146,7 @@ export type GroupKeys = {
   readonly start: string;
   readonly cursor: string;
   readonly ids: string;
+  readonly untold: string;
   readonly outPrefix: string;
   out(number: number): string;
 };
@@ -161,6 +162,7 @@ export function groupKeys(name: string): GroupKeys {
     start: group + groupStartSuffix,
     cursor: `${prefix}cursor`,
     ids: `${prefix}ids`,
+    untold: `${prefix}untold`,
     outPrefix,
     out: (number) => outPrefix + numberLevel(number),
   };

@@ -357,6 +357,14 @@ export function decodeGroup(bytes: Uint8Array): string {
   return decode("group", bytes, (input) => input.string());
 }
 
+export function encodeUntold(count: number): Buffer {
+  return begin().varint(count).finish();
+}
+
+export function decodeUntold(bytes: Uint8Array): number {
+  return decode("untold", bytes, (input) => input.varint());
+}
+
 export function encodeAssigned({ ref, qos, clientId, sent, holder }: AssignedRecord): Buffer {
   const out = begin(holder === undefined ? version : assignedWithHolder)
     .u8(qos | (sent ? sentFlag : 0))

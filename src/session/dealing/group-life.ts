@@ -67,7 +67,7 @@ export async function claimGroup(
 /** Removes the group, unless `isWanted` says otherwise once all subscriptions are known here. */
 export async function endGroup(store: Store, name: string, isWanted: () => boolean): Promise<void> {
   const shard = store.state(name);
-  const { claim, start, cursor, ids, outPrefix } = groupKeys(name);
+  const { claim, start, cursor, ids, untold, outPrefix } = groupKeys(name);
   const unjoined = { key: start, timeUs: (await shard.get(start))?.timeUs };
   await Promise.all(store.stateShards.map((each) => each.barrier()));
   if (isWanted()) return;
@@ -76,7 +76,7 @@ export async function endGroup(store: Store, name: string, isWanted: () => boole
   for (;;) {
     const left = (await shard.list(outPrefix, { countMax: removedMax })).map(({ key }) => key);
     const isLast = left.length < removedMax;
-    if (isLast) left.push(ids, cursor, start, claim);
+    if (isLast) left.push(ids, untold, cursor, start, claim);
     await write(shard, left.map(deleteKey), guards);
     if (isLast) return;
   }

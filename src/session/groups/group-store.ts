@@ -27,6 +27,7 @@ import {
   encodeCursor,
   encodeGroup,
   encodeIds,
+  encodeUntold,
   type IdsRecord,
 } from "../core/records.ts";
 import { Reservation } from "../core/reservation.ts";
@@ -50,6 +51,8 @@ export interface GroupHost {
   readonly isBusy: boolean;
   /** Nobody could take a message: reading does not begin. */
   readonly isAway?: boolean;
+  /** Of what was `missed`, how much no member has heard of. It is stored with the cursor. */
+  readonly untoldCount?: number;
   deal(message: DeliverableTtv, assignment: Assignment, inDoubt: boolean): DealOutcome;
   returned(assignment: Assignment): void;
   unsure(assignment: Assignment): void;
@@ -71,7 +74,11 @@ export type GroupStoreOptions = {
   readonly host: GroupHost;
 };
 
-type Collected = { readonly changes: CollectedAssignments; readonly ids: IdsRecord | undefined };
+type Collected = {
+  readonly changes: CollectedAssignments;
+  readonly ids: IdsRecord | undefined;
+  readonly untoldCount: number;
+};
 type Settle = (error: CodedError | undefined) => void;
 
 export class GroupStore implements Checkpointed, SubscriberPort<undefined>, AssignmentHost {
@@ -90,6 +97,8 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   readonly #reservation: Reservation;
   readonly #start: Positions;
   #dropped: number;
+  /** What its row says; 0 without one. */
+  #untoldCount: number;
   #epoch: number | undefined;
   #subscriber: Subscriber<undefined> | undefined;
   /** Of its filter, looked up once: a list asks all groups. It stays the same until `close`. */
@@ -112,6 +121,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     this.#start = "epoch" in from ? from.cursor : from.start;
     this.#cursor = new Map(this.#start);
     this.#dropped = stored?.dropped ?? 0;
+    this.#untoldCount = stored?.untoldCount ?? 0;
     this.#epoch = stored?.epoch;
     const sentAheadUs = context.settings.sentAheadMs * 1000;
     this.#reservation = new Reservation({ windowMax: 1, sentAheadUs }, stored?.ids);
@@ -271,9 +281,9 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     const epoch = this.#epoch;
     if (epoch === undefined) return;
     const { writer } = this.#checkpointer;
-    const { claim, cursor, ids, outPrefix } = this.#keys;
+    const { claim, cursor, ids, untold, outPrefix } = this.#keys;
     // Behind it in the queue, what is listed is all there is.
-    await writer.write(() => this.#guarded([deleteKey(ids)], epoch));
+    await writer.write(() => this.#guarded([ids, untold].map(deleteKey), epoch));
     for (;;) {
       const left = await writer.shard.list(outPrefix, { countMax: removedMax });
       if (left.length === 0) break;
@@ -290,7 +300,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     if (epoch === undefined) return;
     const changes = this.assignments.collectExact();
     const ids = this.#reservation.exact(this.#cursor);
-    const writes = this.#writes({ changes, ids });
+    const writes = this.#writes({ changes, ids, untoldCount: this.#host.untoldCount ?? 0 });
     await this.#checkpointer.writer.write(() => this.#guarded(writes, epoch));
   }
 
@@ -318,6 +328,12 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   lost(count: number): void {
     this.#dropped += count;
     this.#host.missed?.(count);
+    this.#cursorChanged = true;
+    this.#changed(false);
+  }
+
+  /** Its host's `untoldCount` is 0 again. */
+  told(): void {
     this.#cursorChanged = true;
     this.#changed(false);
   }
@@ -405,8 +421,9 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     const horizon = { tail: store.tail(), wallUs: clock.wallUs() };
     const ids = wanted ? this.#reservation.renewal(horizon, this.#cursor) : undefined;
     this.#cursorChanged = false;
-    const settle: Settle = (error) => this.#settle(error, { changes, ids });
-    return { ...this.#guarded(this.#writes({ changes, ids }), epoch), settle };
+    const collected = { changes, ids, untoldCount: this.#host.untoldCount ?? 0 };
+    const settle: Settle = (error) => this.#settle(error, collected);
+    return { ...this.#guarded(this.#writes(collected), epoch), settle };
   }
 
   /** At a node by itself only damage of its claim leads here; a dealer has heard of it already. */
@@ -416,7 +433,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     this.close();
   }
 
-  #settle(error: CodedError | undefined, { changes, ids }: Collected): void {
+  #settle(error: CodedError | undefined, { changes, ids, untoldCount }: Collected): void {
     if (error !== undefined) {
       this.assignments.failed(changes);
       this.#cursorChanged = true;
@@ -424,6 +441,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
       this.#host.writeFailed?.();
       return;
     }
+    this.#untoldCount = untoldCount;
     if (ids !== undefined) this.#reservation.committed(ids);
     this.assignments.committed(changes);
     this.#host.ready();
@@ -434,12 +452,16 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   }
 
   /** Puts of assignments first, deletes last: such a write may be cut off anywhere. */
-  #writes({ changes, ids }: Collected): MapWrite[] {
+  #writes({ changes, ids, untoldCount }: Collected): MapWrite[] {
     const keys = this.#keys;
     const writes: MapWrite[] = changes.puts.map(({ assignment, record }) => ({
       key: keys.out(assignment.number),
       value: encodeAssigned(record),
     }));
+    if (untoldCount !== this.#untoldCount) {
+      const value = untoldCount === 0 ? undefined : encodeUntold(untoldCount);
+      writes.push({ key: keys.untold, value });
+    }
     // Any other is of a dropped database: `logShards` also has those that are not open yet, and a
     // dealer begins behind a barrier of the catalogue. What is in hand has its own record.
     const living = new Set(this.#context.store.logShards);

@@ -169,6 +169,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
 
   /** What the store has of this group; `start` where it has nothing. Before the store serves. */
   load(from: StoredGroup | { readonly start: Positions }): void {
+    if ("epoch" in from) this.#untoldCount = from.untoldCount ?? 0;
     for (const { assignment, record } of this.#open(from).restored) {
       if (record.qos === 2 && record.clientId !== "") this.#doubt(record.clientId, assignment);
       else this.#returned.add(assignment);
@@ -425,6 +426,10 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     this.ready();
   }
 
+  get untoldCount(): number {
+    return this.#untoldCount;
+  }
+
   missed(count: number): void {
     this.#untoldCount += count;
     this.#tellUntold();
@@ -434,6 +439,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     if (this.#untoldCount === 0 || this.#hearing.size === 0) return;
     this.#tell(this.#untoldCount);
     this.#untoldCount = 0;
+    this.#stored?.told();
   }
 
   /** As `Groups.giveUp`. */

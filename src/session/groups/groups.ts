@@ -20,6 +20,7 @@ import {
   type GroupSource,
   listGroups,
   readStoredGroup,
+  readUntold,
 } from "./stored-group.ts";
 
 /** As the registry has them: of a node by itself, or of one of a cluster. */
@@ -222,8 +223,9 @@ export class SharedGroups implements NodeGroups {
     try {
       const stored = await readStoredGroup(source, name, this.#onCorrupt);
       if (stored === undefined) return;
+      const untoldCount = await readUntold(source, stored, this.#onCorrupt);
       if (this.#loading.delete(name)) {
-        this.group(name).load(stored);
+        this.group(name).load({ ...stored, untoldCount });
         return;
       }
       // Its last durable member has left, and the process ended before it was gone.

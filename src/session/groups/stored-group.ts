@@ -8,6 +8,7 @@ import {
   decodeCursor,
   decodeGroup,
   decodeIds,
+  decodeUntold,
   type IdsRecord,
   type InFlightSource,
 } from "../core/records.ts";
@@ -28,6 +29,8 @@ export type StoredGroup = {
   readonly epoch: number;
   readonly cursor: Positions;
   readonly dropped: number;
+  /** As `readUntold`, where that was asked. */
+  readonly untoldCount?: number;
   readonly ids: IdsRecord | undefined;
   /** In the order in which they were dealt. */
   readonly assigned: ReadonlyArray<{ readonly number: number; readonly record: AssignedRecord }>;
@@ -117,6 +120,17 @@ export async function readStoredGroup(
     ids: idsEntry === undefined ? undefined : decodeIds(idsEntry.value),
     assigned,
   };
+}
+
+/** Of what a group has lost, how much no member has heard of. Behind damage, all. */
+export async function readUntold(
+  source: GroupSource,
+  { name, dropped }: StoredGroup,
+  onCorrupt: (key: string, error: unknown) => void,
+): Promise<number> {
+  const row = await source.get(groupKeys(name).untold);
+  if (row === undefined) return 0;
+  return readable(() => decodeUntold(row.value), row.key, onCorrupt) ?? dropped;
 }
 
 /** The records of messages that were dealt and are not done. A damaged one is passed over. */

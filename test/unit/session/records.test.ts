@@ -63,6 +63,7 @@ const examples: Record<
     dueUs: 60_001_000,
   }),
   "group claim": example(records.encodeGroup, records.decodeGroup, "$share/g/t"),
+  untold: example(records.encodeUntold, records.decodeUntold, 5),
   assigned: example(records.encodeAssigned, records.decodeAssigned, {
     ref: { shard: 3, generation: 1, stream: 2, timeUs: 1000 },
     qos: 2,

@@ -1,9 +1,12 @@
 // A durable shared group reads nothing while no member is connected (decision 199). On the real store.
 
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
+import type { SharedGroups } from "../../../src/session/groups/groups.ts";
+import type { Member } from "../../../src/session/groups/member.ts";
 import { consumedFloors } from "../../../src/session/index.ts";
+import { groupKeys } from "../../../src/session/keys.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
-import { type TestClient, World } from "../../support/session-world.ts";
+import { subscription, type TestClient, World } from "../../support/session-world.ts";
 
 const shared = "$share/g/t/#";
 
@@ -152,6 +155,30 @@ test("a forced drop is counted by a group that rests, durably and once", async (
   await world.advance(1_000);
   expect(payloadsOf(member)).toEqual(["kept"]);
   expect(summaryOf(world).dropped).toBe(3);
+});
+
+test("what no member has heard of it goes with the group", async () => {
+  const { world, member, drop } = await withBacklogInDatabase();
+  await drop();
+  const { prefix, untold } = groupKeys(shared);
+  const rows = () => world.anyStore.state(shared).list(prefix, { countMax: 10 });
+  expect((await world.clock.complete(rows())).map(({ key }) => key)).toContain(untold);
+  await member.connect({ clean: true });
+  await world.advance(1_000);
+  expect(await world.clock.complete(rows())).toEqual([]);
+});
+
+test("damage to that figure leaves all that the group has lost to be told", async () => {
+  const { world, drop } = await withBacklogInDatabase();
+  await drop();
+  const shard = world.anyStore.state(shared);
+  const damage = shard.transact(async (tx) => tx.put(groupKeys(shared).untold, Buffer.of(1)));
+  await world.clock.complete(damage);
+  await world.crash();
+  const lost = vi.fn();
+  const member = { clientId: "loop", hearer: { lost } } as unknown as Member;
+  (world.sessions.sharedGroups as SharedGroups).group(shared).connect(member, subscription(shared));
+  expect(lost.mock.calls).toEqual([[3]]);
 });
 
 test.each(["stays", "leaves"])("and by one whose slow member %s during the drop", async (how) => {

@@ -256,6 +256,20 @@ describe("what its shared group loses", () => {
     }
   });
 
+  test.each(["crash", "restart"] as const)("also behind a %s, and then no more", async (end) => {
+    const { world, subscribe, loop, publish, drop } = await startWithDatabase();
+    await loop(await subscribe("$share/g/d/#", { name: "n" }));
+    await publish("d/a", numbers(20));
+    await drop();
+    for (const lostCount of [20, 0]) {
+      await world[end]();
+      const { clock, broker } = world;
+      const inside = new InsideFace({ store: world.store.inner as LocalStore, clock, broker });
+      const messages = await clock.complete(inside.subscribe("$share/g/d/#", { name: "n" }));
+      expect([await loop(messages), messages.lostCount]).toEqual([[], lostCount]);
+    }
+  });
+
   test.each([0, 1] as const)("for want of room at QoS %i is told", async (qos) => {
     const { subscribe, loop, publish } = await start({ sessions: { memoryQueueMax: 20 } });
     const messages = await subscribe("$share/g/a", { windowMax: 10 });
