@@ -6,9 +6,9 @@
 // - Nothing is dealt from here before the group's claim is durable.
 // - After an end without notice everything up to the durable "may have been sent" counts as sent.
 // - Records come in the order of dealing: the last one stands for a cursor that was cut off.
-// - While it rests it has no reader: the cursor and the last matches of its filter say what waits.
+// - While it rests it takes nothing: the cursor and the last matches of its filter say what waits.
 
-import { type CodedError, isCodedError, sleep } from "../../base/index.ts";
+import { type Cancel, type CodedError, isCodedError, sleep } from "../../base/index.ts";
 import type {
   DeliverableTtv,
   FilterRow,
@@ -49,7 +49,7 @@ export type DealOutcome = "taken" | "wait" | "refused";
 export interface GroupHost {
   /** Older messages come first: nothing new is taken now. */
   readonly isBusy: boolean;
-  /** Nobody could take a message: reading does not begin. */
+  /** Nobody could take a message: reading does not begin, and no offer is looked at. */
   readonly isAway?: boolean;
   /** Of what was `missed`, how much no member has heard of. It is stored with the cursor. */
   readonly untoldCount?: number;
@@ -103,6 +103,8 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   #subscriber: Subscriber<undefined> | undefined;
   /** Of its filter, looked up once: a list asks all groups. It stays the same until `close`. */
   #row: FilterRow | undefined;
+  /** Of a reader that waits for a member to come back. */
+  #cancelLinger: Cancel | undefined;
   #atTail = new Set<number>();
   #cursorChanged = false;
   #waits = false;
@@ -216,17 +218,32 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   /** The store serves: reading may begin, or go on behind a rest. */
   begin(): void {
     if (this.#closed || this.#epoch === undefined || this.#host.isAway === true) return;
+    this.#stopLingering();
     this.#subscriber ??= this.#subscribe();
   }
 
-  /** Reads nothing until `begin`. REQUIRES: not within an offer. */
+  /**
+   * Takes nothing until `begin`. A reader that has a message at hand lingers: it lies still, and a
+   * new one would plan its cursor again. REQUIRES: not within an offer.
+   */
   rest(): void {
     if (this.#closed) return;
+    if (!this.#waits) return this.#closeReader();
+    this.#cancelLinger ??= this.#context.clock.schedule(lingerMs, () => this.#closeReader());
+  }
+
+  #closeReader(): void {
+    this.#stopLingering();
     this.#adoptPositions();
     this.#subscriber?.close();
     this.#subscriber = undefined;
     this.#atTail.clear();
     this.#waits = false;
+  }
+
+  #stopLingering(): void {
+    this.#cancelLinger?.();
+    this.#cancelLinger = undefined;
   }
 
   /**
@@ -272,6 +289,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     this.#adoptPositions();
     this.#closed = true;
     this.#row = undefined;
+    this.#stopLingering();
     this.#subscriber?.close();
     this.#checkpointer.forget(this);
   }
@@ -344,7 +362,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   }
 
   #take(ttv: DeliverableTtv): boolean {
-    if (this.#host.isBusy) return false;
+    if (this.#host.isBusy || this.#host.isAway === true) return false;
     const { shard } = ttv.ref;
     const { clock, counters } = this.#context;
     if (ttv.expiryUs !== 0 && isExpired(ttv, clock.wallUs())) {
@@ -481,5 +499,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   }
 }
 
+/** By then the store has shed the cursor of a reader without room. */
+const lingerMs = 5_000;
 /** Deletes of one write of a removal. */
 const removedMax = 900;

@@ -119,6 +119,43 @@ test("a group reads until its last member has left", async () => {
   expect(readerCount(world)).toBe(0);
 });
 
+test("a member that comes again at once finds the reader that waited for it", async () => {
+  const { world, member } = await startAway();
+  member.autoAck = false;
+  for (const text of "12") await world.publish("p", "t/1", text);
+  await member.connect({ receiveMaximum: 1 });
+  await world.advance(100);
+  expect(payloadsOf(member)).toEqual(["1"]);
+  const subscribe = vi.spyOn(world.anyStore, "subscribe");
+  await member.drop();
+  await world.advance(1_000);
+  member.autoAck = true;
+  await member.connect();
+  await world.advance(6_000);
+  await world.publish("p", "t/1", "3");
+  await world.advance(100);
+  expect(payloadsOf(member)).toEqual(["1", "2", "3"]);
+  expect(subscribe.mock.calls.filter(([{ filters }]) => filters.length > 0)).toHaveLength(0);
+});
+
+test("that reader writes nothing for what comes meanwhile, and goes within seconds", async () => {
+  const { world, member } = await startAway();
+  await member.connect();
+  await world.advance(100);
+  member.areRulesStale = true;
+  await world.publish("p", "t/1", "1");
+  await world.advance(100);
+  await member.drop();
+  await world.advance(3_000);
+  const writes = world.sessions.counters.checkpointKeys;
+  // Some go to a shard in which it is at the tail.
+  for (const publisher of "abcdef") await world.publish(publisher, "t/1", "later");
+  expect(readerCount(world)).toBeGreaterThan(0);
+  await world.advance(3_000);
+  expect(world.sessions.counters.checkpointKeys).toBe(writes);
+  expect(readerCount(world)).toBe(0);
+});
+
 test("a group that rests shows its backlog, and holds the floor by it", async () => {
   const { world } = await startAway();
   const other = await world.client("other").connect();

@@ -530,6 +530,7 @@ describe("damaged rows of a group", () => {
     const a = await world.client("a").connect();
     await a.subscribe(shared, { qos: 1 });
     await a.drop();
+    expect(payloads(a)).toEqual([]);
     await world.advance(3_000);
     await world.clock.complete(
       new Promise((done) => world.store.state(shared).write([{ key, value }], [], done)),
@@ -550,7 +551,9 @@ describe("damaged rows of a group", () => {
     const { world, founder } = await startWith(key, Buffer.from([1]));
     const lines = founder.take().filter((line) => line.startsWith("publish"));
     expect(lines.map((line) => line.split(" ").at(-1)).sort()).toEqual(expected);
-    for (const line of lines) expect(line).toContain("dup");
+    // Only these two rows say what may have been sent.
+    const isInDoubt = key === keys.cursor || key === keys.ids;
+    for (const line of lines) expect(line.includes("dup")).toBe(isInDoubt);
     expect(world.sessions.counters.recordsCorrupt).toBe(1);
     await world.restart();
     expect(world.sessions.counters.recordsCorrupt).toBe(0);
