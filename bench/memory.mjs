@@ -1,6 +1,7 @@
 // Resident memory by idle connection and by session that is away: `npm run bench -- memory`.
 //
 //   --connections 15000   --sessions 100000,400000   --dir bench-data
+//   --rest 60             seconds that a node with sessions is left alone before it is counted again
 //   --save NAME           keeps the lines under this name in bench/results
 //
 // Connections are counted from a broker that has served some before, so that its young generation has
@@ -8,9 +9,11 @@
 // has left in caches, which are bounded, is not theirs. Each shard of messages has rows for their filters,
 // as it has in use, and nothing is replayed. Garbage that is not collected yet counts. A start leaves about
 // as much of that whatever it has read: so `furtherBytesEach` is of those made since the line before.
-// `startMs` is how long that start took, by the node's own `ready` line.
+// `startMs` is how long that start took, by the node's own `ready` line. `atRest` is beside an empty
+// node that has rested as long: V8 has then given its young generation back. Its `anonymousBytesEach`
+// leave out the files that are mapped, which are Node's own code and LevelDB's tables.
 
-import { rmSync } from "node:fs";
+import { readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
 import { readArguments, workDir } from "./support/arguments.mjs";
@@ -22,6 +25,7 @@ import { conditions, rested } from "./support/machine.mjs";
 const values = readArguments(import.meta.url, {
   connections: { type: "string", default: "15000" },
   sessions: { type: "string", default: "100000,400000" },
+  rest: { type: "string", default: "60", takesZero: true },
   dir: { type: "string", default: "bench-data" },
   save: { type: "string" },
 });
@@ -64,6 +68,7 @@ function tell(scenario, count, { before, after, ...more }, bytesAsked) {
   const figures = { bytesEach: Math.round((after - before) / count), bytesAsked };
   const rssMib = Math.round(after / 2 ** 20);
   say({ scenario, count, ...figures, rssMib, ...more });
+  saveLines(values.save, { isPartial: true });
 }
 
 async function idleConnections(scenario, count, args) {
@@ -89,18 +94,39 @@ async function catchUp(broker) {
   await rested(broker.pid, 300_000);
 }
 
+/** Resident bytes right behind a start, and behind a rest. */
+function memoryOfStart() {
+  return withBroker(async (broker) => {
+    const started = await rssWith(broker, 1);
+    await pause(1000 * values.rest);
+    const status = readFileSync(`/proc/${broker.pid}/status`, "utf8");
+    const bytesOf = (name) => 1024 * new RegExp(`^${name}:\\s+(\\d+)`, "m").exec(status)[1];
+    return { started, rested: bytesOf("VmRSS"), anonymous: bytesOf("RssAnon") };
+  });
+}
+
 /** Behind a start with each of these numbers of sessions. */
 async function sessionsAway(counts) {
-  const rssAtStart = () => withBroker((broker) => rssWith(broker, 1));
-  const before = await rssAtStart();
+  // Not the start that makes the folder.
+  await withBroker(catchUp);
+  const empty = await memoryOfStart();
+  const before = empty.started;
   let last = { count: 0, after: before };
   for (const count of counts) {
     await withBroker((broker) => makeSessions(broker, count - last.count));
     await withBroker(catchUp);
-    const after = await rssAtStart();
+    const memory = await memoryOfStart();
+    const after = memory.started;
+    const each = (kind) => Math.round((memory[kind] - empty[kind]) / count);
+    const atRest = { bytesEach: each("rested"), anonymousBytesEach: each("anonymous") };
     const furtherBytesEach = Math.round((after - last.after) / (count - last.count));
     const startMs = Number(/^ready .* ms=(\d+)/m.exec(banner)?.[1]);
-    tell("sessions that are away", count, { before, after, furtherBytesEach, startMs }, 300);
+    tell(
+      "sessions that are away",
+      count,
+      { before, after, furtherBytesEach, atRest, startMs },
+      300,
+    );
     last = { count, after };
   }
 }

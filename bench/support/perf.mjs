@@ -35,6 +35,20 @@ export function recording(file) {
   return ["perf", "record", "--quiet", "--no-buildid", ...sampling, "-o", file, "--"];
 }
 
+/** Records all cores into `file`, from when this resolves until its answer is called. */
+export async function beginRecording(file) {
+  const [program, ...args] = [...recording(file), "cat"];
+  const child = spawn(program, args, { stdio: ["pipe", "pipe", "inherit"] });
+  const ended = once(child, "close");
+  child.stdin.write("\n");
+  const isRecording = await Promise.race([once(child.stdout, "data"), ended.then(() => false)]);
+  if (!isRecording) throw new Error("perf could not record");
+  return () => {
+    child.stdin.end();
+    return ended;
+  };
+}
+
 /** Percents of the broker's samples in `file`: by share, and of the functions that had most by themselves. */
 export async function profileOf({ pid }, file) {
   const samples = await readSamples(pid, file);

@@ -201,8 +201,12 @@ test.each([
 });
 
 test("bench memory keeps its lines under the name of --save", async () => {
-  const { code, lines } = await saved("memory", ["--connections", "10", "--sessions", "10"]);
+  const { code, lines } = await saved(
+    "memory",
+    "--connections 10 --sessions 10 --rest 0".split(" "),
+  );
   expect([code, lines.length]).toEqual([0, 4]);
+  expect(lines[3]).toMatchObject({ atRest: { anonymousBytesEach: expect.any(Number) } });
 });
 
 test("bench inside publishes and reads", async () => {
