@@ -48,7 +48,8 @@ export function learnPath(
     if (next === undefined) {
       const exactCount = node?.children?.size ?? 0;
       const varies = model?.plus !== undefined || exactCount >= thresholdAt(level, context);
-      added.push(varies ? "+" : word);
+      // The store takes any text for a topic, and a structure that begins so is a catch-all's.
+      added.push(varies || (level === 0 && word === "#") ? "+" : word);
     } else {
       from = next;
     }

@@ -48,6 +48,13 @@ describe("learning", () => {
     expect(trie.place("a/2", []).varying).toEqual([]);
   });
 
+  test("a first word `#` varies: its stream is not taken for a catch-all", () => {
+    const trie = lts({ thresholds: [3, 1] });
+    for (const topic of ["#/1", "#/2"]) trie.place(topic, []);
+    expect(planned(trie, "+/2")).toEqual([["+/+", ["+", "2"]]]);
+    expect(trie.place("#/2", []).varying).toEqual(["#", "2"]);
+  });
+
   test("the default thresholds are 100 at the first level and 10 below", () => {
     const trie = lts({ streamsMax: 10_000 });
     for (let root = 0; root < 100; root++) expect(structureFor(trie, `r${root}`)).toBe(`r${root}`);
