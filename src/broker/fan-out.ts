@@ -49,6 +49,8 @@ type Gathered = {
 export class FanOut {
   readonly #parts: FanOutParts;
   readonly #run = new LiveRun();
+  /** Apart: any delivery may end a client, whose last messages flush what waits. */
+  readonly #broadcastRun = new LiveRun();
   /** Scratch of one call. */
   #stored: PublishRun | undefined;
   #gathered: Gathered | undefined;
@@ -146,7 +148,7 @@ export class FanOut {
   }
 
   #broadcast(matches: readonly LiveMatch[], frames: PublishRun, publisher: string): void {
-    this.#run.deliver(matches, frames, publisher);
+    this.#broadcastRun.deliver(matches, frames, publisher);
     // Twice, for slower machines: writes and acks are still to come.
     this.#busyUntilMs = this.#parts.clock.elapsedMs() + 2 * servingMs(matches);
   }

@@ -5,6 +5,8 @@ import { SimProcessClock } from "../../../src/base/sim-clock.ts";
 import { broadcastReceiversMin } from "../../../src/broker/fan-out.ts";
 import { WriteTurn } from "../../../src/broker/write-path.ts";
 import type { Packet } from "../../../src/mqtt/index.ts";
+import type { SessionSettings } from "../../../src/session/index.ts";
+import { storeErrors } from "../../../src/store/index.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { type PublishFields, publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
 
@@ -18,9 +20,9 @@ function payloadsOf(client: RawMqtt): string[] {
 }
 
 /** One client is many receivers where it is in many groups. */
-async function open() {
+async function open(limits: Partial<SessionSettings> = {}) {
   const sessions = { subscriptionsMax: receivers, inflightMax: 65_535, memoryQueueMax: 1e6 };
-  const world = await BrokerWorld.start({ isWhole: true, sessions });
+  const world = await BrokerWorld.start({ isWhole: true, sessions: { ...sessions, ...limits } });
   const reader = async (name: string, filter: string, sessionExpiryS = 0) => {
     const client = await world.connect(name, { properties: { sessionExpiryS } });
     client.autoAck = true;
@@ -246,4 +248,24 @@ test("a broker that stops leaves time to take what has waited, also through a sm
   await burst(publisher, "1", "2", "3");
   await world.clock.complete(world.broker.close());
   expect(payloadsOf(narrow)).toEqual(["1", "2", "3"]);
+});
+
+test("a run goes on where it ends a client whose last message flushes a broadcast", async () => {
+  const { world, reader, first, publisher, say } = await open({ memoryQueueMax: 2 });
+  await reader("keeper", "$kept", 3600);
+  const slow = await world.connect("slow", { properties: { receiveMaximum: 1 } });
+  slow.subscribe("few");
+  await world.advance();
+  const last = await reader("last", "few");
+  world.store.refusal = storeErrors.quotaExceeded({
+    group: "default",
+    usedBytes: 2,
+    quotaBytes: 1,
+  });
+  await say(slow, ["all/x", "1"], ["all/x", "2"], ["$kept", "held"], ["own", "3", { qos: 0 }]);
+  await say(publisher, ...[..."abcde"].map((n): [string, string] => ["few", n]));
+  await world.advance();
+  expect(world.events("session.memory_queue_full")).toHaveLength(1);
+  expect(payloadsOf(last).join("")).toBe("abcde");
+  expect(payloadsOf(first).sort().join("")).toBe("123abcde");
 });
