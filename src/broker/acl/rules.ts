@@ -82,8 +82,9 @@ export function resolveGrant({ effect, access, filter }: Grant, values: Values):
   const text = hasPlaceholder(filter)
     ? fillIn({ effect, access, words: splitTopic(filter) }, values)?.words.join("/")
     : filter;
-  if (text === undefined || topicFilterFault(text) !== undefined) return undefined;
-  return { effect, access, filter: parseTopicFilter(text) };
+  // A name that spans levels makes a denial as deep as its client likes.
+  if (text === undefined || topicFilterFault(text, topicLimitsWidest)) return undefined;
+  return { effect, access, filter: parseTopicFilter(text, topicLimitsWidest) };
 }
 
 /** Longer topics are asked about each time: clients choose them, and would choose our memory. */

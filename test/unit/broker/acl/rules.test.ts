@@ -112,6 +112,19 @@ describe("rules", () => {
     }
   });
 
+  test("so is a name whose slashes make the denial deeper than filters are by default", () => {
+    const access = accessOf("everyone\ntopic #\npattern deny dev/%c/cfg/#\n", true);
+    const grants = [{ effect: "deny", access: "both", filter: "key/%c/own/#" }] as const;
+    // Its topics have 128 levels.
+    const clientId = `${"a/".repeat(125)}a`;
+    const topics = [`dev/${clientId}/cfg`, `key/${clientId}/own`, `dev/${clientId}/up`];
+    const client: Client = { clientId, user: "ann", grants };
+    for (const action of ["publish", "subscribe", "receive"] as const) {
+      const answers = topics.map((topic) => access.authorize(action, client, topic));
+      expect(answers).toEqual([false, false, true]);
+    }
+  });
+
   test.each([
     ["a pattern", "pattern deny $x-%u/cfg\n", []],
     ["a login", "", [{ effect: "deny", access: "both", filter: "$x-%u/cfg" }]],
