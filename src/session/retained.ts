@@ -346,7 +346,8 @@ export class RetainedStore implements Retained {
     const { filter, after, countMax } = asked;
     const revisions = assertPresent(this.#revisions.get(shard.number), "a state shard is watched");
     const revision = revisions.of(filter);
-    const name = `${countMax} ${filter} ${after ?? ""}`;
+    // No filter holds U+0000: behind a space, the end of one could pass for a position.
+    const name = `${countMax} ${filter}\0${after ?? ""}`;
     const kept = this.#pages.get(name);
     if (kept?.revision === revision) return Promise.resolve(kept.page);
     const other = this.#reading.get(name);

@@ -181,3 +181,29 @@ test("a device below one of 100 first levels is found in a few trips, also in a 
   expect(await found("+/dev1742/#")).toHaveLength(2);
   expect(trips.mock.calls.length).toBeLessThan(10);
 });
+
+test.each([
+  ["behind", ["own", "other"]],
+  ["before", ["other", "own"]],
+] as const)(
+  "a filter that reads like another with its position shares no page with it: %s",
+  async (_, order) => {
+    const world = await World.start({
+      settings: { retainedPageMax: 1 },
+      store: { stateShards: 1 },
+    });
+    // So deep that both filters have one revision.
+    const branch = "d/".repeat(12);
+    const topics = [`${branch}a/t `, `${branch}b/t `];
+    for (const name of topics) await world.publish("p", name, "m", { retain: true });
+    const asked = { own: `${branch}+/t `, other: `${branch}+/t  0:${branch}a/t` };
+    const got = { own: [] as string[], other: [] as string[] };
+    for (const who of order) {
+      const client = await world.client(who).connect({ expiryS: 0 });
+      client.onPublish = (message) => void got[who].push(message.topic);
+      await client.subscribe(asked[who]);
+      await world.advance(100);
+    }
+    expect(got).toEqual({ own: topics, other: [] });
+  },
+);
