@@ -20,7 +20,14 @@ import type {
   ShardRequest,
   WriterStamp,
 } from "../store/index.ts";
-import { appendEach, cutRun, errorOf, refusals, storeErrors } from "../store/index.ts";
+import {
+  appendBytesMax,
+  appendEach,
+  cutRun,
+  errorOf,
+  refusals,
+  storeErrors,
+} from "../store/index.ts";
 import { requestBytes } from "./core/request-codec.ts";
 import { versionOf } from "./core/versions.ts";
 import type { Ask } from "./map-front.ts";
@@ -69,10 +76,10 @@ export class ForwardedLog implements LogFront {
 
   append(request: AppendRequest, done: AppendDone): void {
     const { replica } = this.#parts;
-    const { topic, publisher, evidence, writer } = request;
+    const { publisher, evidence, writer } = request;
     const asked: MessageRequest = { kind: "append", request };
-    // What is learned of a topic comes with it.
-    const sizeBytes = requestBytes(asked) + 6 * topic.length + itemOverheadBytes;
+    // As the leader counts it: what that can never take would hold up all behind it for good.
+    const sizeBytes = appendBytesMax(request) + itemOverheadBytes;
     const refusal = replica.failure ?? replica.sizeError(sizeBytes);
     if (refusal !== undefined) return done(refusal, undefined);
     if (evidence !== undefined) {
@@ -277,7 +284,8 @@ export class ForwardedLog implements LogFront {
   #ask(request: ShardRequest): Promise<number> {
     const { replica, ask } = this.#parts;
     return new Promise((resolve, reject) => {
-      const refusal = replica.failure ?? replica.sizeError(requestBytes(request));
+      const refusal =
+        replica.failure ?? replica.sizeError(requestBytes(request) + itemOverheadBytes);
       if (refusal !== undefined) return reject(refusal);
       ask(request, (lost, timeUs, why) => {
         const error = lost ?? errorOf(why, request);

@@ -14,6 +14,7 @@ import {
   storeSettingsDefault,
 } from "../store/index.ts";
 import { parseTopicFilter } from "../topic/index.ts";
+import { packetBytesHighest } from "./config/keys/mqtt.ts";
 import type { Settings } from "./config/keys.ts";
 import { rootThresholdsOf } from "./config/root-thresholds.ts";
 
@@ -37,13 +38,17 @@ const recordSpareBytes = 1024 * 1024;
 /** A quarter of the least that `log.keep` takes. */
 const keptSegmentStepBytes = 256 * 1024;
 
-/** Of a member. The log goes by whole segments: in one or two, nothing of it could be kept. */
+/**
+ * Of a member. The log goes by whole segments: in one or two, nothing of it could be kept. It takes
+ * the largest packet of any member, now or before: its own limit holds for its own clients.
+ */
 export function memberLogSettings(
   settings: Settings,
   space: DiskSpace,
   keepBytes: number,
 ): LogSettings {
-  const log = logSettings(settings, space);
+  const mqtt = { ...settings.mqtt, maxPacketSizeBytes: packetBytesHighest };
+  const log = logSettings({ ...settings, mqtt }, space);
   const share = Math.floor(keepBytes / 4 / keptSegmentStepBytes) * keptSegmentStepBytes;
   return { ...log, segmentBytes: Math.min(log.segmentBytes, share) };
 }

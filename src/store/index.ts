@@ -29,6 +29,7 @@ export type {
 } from "./fronts.ts";
 export { type GroupSettings, groupSettingsDefault } from "./group.ts";
 export { type LocalStoreOptions, type OpenedStore, openLocalStore } from "./local.ts";
+export { appendBytesMax } from "./log-items.ts";
 export { withOwnValues } from "./map/decision.ts";
 export { escapeLevel, mapKeyError, unescapeLevel } from "./map/keys.ts";
 export { countedBytes } from "./map/map-writes.ts";

@@ -172,6 +172,7 @@ export class MqttMachine {
   clockAheadMs = 0;
   /** Of its next process. */
   hooks: readonly Hooks[] = [];
+  settings: Settings;
   readonly name: string;
   /** Where clients reach it. */
   readonly host: string;
@@ -190,7 +191,6 @@ export class MqttMachine {
   failure: Error | undefined;
   readonly #random: SeededRandom;
   readonly #resolver: SimResolver;
-  readonly #settings: Settings;
   #process: SimProcessClock | undefined;
   #boots = 0;
 
@@ -200,7 +200,7 @@ export class MqttMachine {
     this.clock = cluster.clock;
     this.network = cluster.network;
     this.#resolver = cluster.resolver;
-    this.#settings = settings;
+    this.settings = settings;
     this.#random = cluster.random.split(`machine ${name}`);
     this.disk = new SimDisk({ clock: this.clock, random: this.#random });
     this.kv = new MemoryDriver({ clock: this.clock, random: this.#random });
@@ -232,7 +232,7 @@ export class MqttMachine {
       if (isAlive()) this.failure ??= toError(error);
     };
     composeNode(
-      this.#settings,
+      this.settings,
       {
         clock: process,
         random: this.#random.split(`boot ${++this.#boots}`),
@@ -244,7 +244,7 @@ export class MqttMachine {
         logger: this.#logger(isAlive),
       },
       async (context) => {
-        const { storeOnly } = this.#settings.cluster;
+        const { storeOnly } = this.settings.cluster;
         const assembled = await (storeOnly ? assembleStoreNode : assembleServingNode)(context);
         if (isAlive()) this.parts = assembled.parts;
         return assembled;

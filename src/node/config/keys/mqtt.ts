@@ -8,13 +8,16 @@ import { day, gib, kib, mib, minute, second, uint16Max } from "./units.ts";
 const told = /^\P{Cc}{0,1000}$/u;
 const toldExpected = "a text of at most 1,000 characters";
 
+/** The most that `mqtt.maxPacketSize` may be. */
+export const packetBytesHighest = 8 * mib;
+
 export const mqtt = group("The MQTT front end and its sessions.", {
   maxPacketSize: size({
     doc: "Largest packet taken and announced. Beyond: 0x95; MQTT 3.1.1: closed.",
     reload: "restart",
     fallback: "8MiB",
     min: 1024,
-    max: 8 * mib,
+    max: packetBytesHighest,
   }),
   inboundTotalBytesMax: size({
     doc: "Bytes of all large packets that have come in part. Beyond: 0x97 for the silent; at four times, for any. Uploads for the store begin by a 32nd of it at a time. Calls of an embedding program's `publish` may hold as much; beyond, they are refused.",

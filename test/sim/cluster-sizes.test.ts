@@ -1,0 +1,50 @@
+// Messages near a limit of size: what one node takes, the leader and all other replicas take too.
+
+import { expect, onTestFinished, test } from "vitest";
+import type { AppendRequest } from "../../src/store/index.ts";
+import { MqttCluster } from "../support/mqtt-cluster.ts";
+import { ReplicaThree } from "../support/replica-three.ts";
+import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
+import { appendRequest } from "../support/store-calls.ts";
+
+const mib = 1024 * 1024;
+
+test.each(["a", "b", "c"])(
+  "a message that only %s lets in by its `mqtt.maxPacketSize` is stored by all",
+  async (name) => {
+    const cluster = new MqttCluster("sizes", { mqtt: { maxPacketSize: "64KiB" } });
+    onTestFinished(() => cluster.end());
+    const raised = cluster.machine(name);
+    const { settings } = raised;
+    raised.settings = { ...settings, mqtt: { ...settings.mqtt, maxPacketSizeBytes: 2 * mib } };
+    await cluster.start();
+    await cluster.clock.advance(3_000);
+    const client = await SimClient.connect(raised, "client");
+    await client.ask(subscribePacket("t", 1), "suback");
+    const payloads = ["l".repeat(1.25 * mib), "small"];
+    client.say(...payloads.map((each, at) => publishPacket("t", each, 1, { packetId: at + 1 })));
+    await cluster.clock.advance(5_000);
+    expect(cluster.machines.flatMap(({ failure }) => failure?.message ?? [])).toEqual([]);
+    expect(client.payloads("t").map(({ length }) => length)).toEqual([1.25 * mib, 5]);
+    expect(await cluster.compareReplicas()).toBeGreaterThan(0);
+  },
+);
+
+test.each([
+  { what: "a long publisher", topic: "t", publisher: "p".repeat(10_000), spareBytes: 45_000 },
+  { what: "many levels", topic: "/".repeat(1_000), publisher: "p", spareBytes: 15_000 },
+])(
+  "an append with $what that no leader would take is refused at once, and holds up no other",
+  async ({ topic, publisher, spareBytes }) => {
+    const three = new ReplicaThree("sizes");
+    onTestFinished(() => three.close());
+    const { clock } = three.world;
+    const store = await clock.complete(three.open({ shards: 1 }));
+    const append = (request: AppendRequest) =>
+      new Promise((resolve) => store.append(request, (error) => resolve(error?.code)));
+    const frame = Buffer.alloc(three.follower.process!.log.payloadBytesMax - spareBytes);
+    const requests = [appendRequest(topic, "", { publisher, frame }), appendRequest("t", "small")];
+    const codes = await clock.complete(Promise.all(requests.map(append)));
+    expect(codes).toEqual(["STORE_ENTRY_TOO_LARGE", undefined]);
+  },
+);
