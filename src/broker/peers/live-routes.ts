@@ -134,8 +134,9 @@ export class LiveRoutes implements LivePeers {
 
   #set(target: LiveTarget, subscription: Subscription): void {
     if (target.takes === "dealt") {
-      this.#own.count(target.clientId, "dealt", 1);
-      this.#group(target.clientId, subscription).local = target;
+      const group = this.#group(target.clientId, subscription);
+      this.#countGroup(group, 1);
+      group.local = target;
       return;
     }
     const isNew = this.#parts.trie.set(target, subscription);
@@ -156,7 +157,7 @@ export class LiveRoutes implements LivePeers {
     }
     const group = this.#groups.get(target.clientId);
     if (group?.local !== target) return;
-    this.#own.count(target.clientId, "dealt", -1);
+    this.#countGroup(group, -1);
     group.local = undefined;
     this.#endGroup(group);
   }
@@ -164,6 +165,10 @@ export class LiveRoutes implements LivePeers {
   /** What a broker says of itself is not for the clients of others. */
   #count(takes: "all" | "unstored", filter: string, change: 1 | -1): void {
     if (!this.#parts.isClosed(filter)) this.#own.count(filter, takes, change);
+  }
+
+  #countGroup({ clientId, subscription }: RoutedGroup, change: 1 | -1): void {
+    if (!this.#parts.isClosed(subscription.filter)) this.#own.count(clientId, "dealt", change);
   }
 
   // -------------------------------------------------------------- other nodes

@@ -41,7 +41,19 @@ export type OutboxParts = {
   readonly changed: () => void;
 };
 
-type Last = { message: Ttv; isStored: boolean; isForAll: boolean; groups: string[] };
+/**
+ * Letters in the names of the groups behind one copy of a message; further groups get another. With
+ * the largest message that is below what a word may have.
+ */
+const namesLengthMax = 2 * 1024 * 1024;
+
+type Last = {
+  message: Ttv;
+  isStored: boolean;
+  isForAll: boolean;
+  groups: string[];
+  namesLength: number;
+};
 
 export class Outbox {
   readonly #parts: OutboxParts;
@@ -69,9 +81,11 @@ export class Outbox {
   add(message: Ttv, isStored: boolean, group: string | undefined): void {
     const { counters, settings } = this.#parts;
     const last = this.#last;
-    if (last?.message === message) {
+    const namesLength = group?.length ?? 0;
+    if (last?.message === message && last.namesLength + namesLength <= namesLengthMax) {
       if (group === undefined) last.isForAll = true;
       else last.groups.push(group);
+      last.namesLength += namesLength;
       return;
     }
     const isOver = this.#waitingBytes + message.frame.length > settings.waitingBytesMax;
@@ -84,7 +98,7 @@ export class Outbox {
     if (this.#writer.length >= settings.batchBytes) this.#closeBatch();
     writeMessage(this.#writer, message);
     const groups = group === undefined ? [] : [group];
-    this.#last = { message, isStored, isForAll: group === undefined, groups };
+    this.#last = { message, isStored, isForAll: group === undefined, groups, namesLength };
     this.#count++;
   }
 

@@ -27,6 +27,8 @@ const framesInitialBytes = 4096;
 const rowBytes = 29;
 /** Estimate of a dictionary entry: map slot, array slot, string head. */
 const entryBytes = 96;
+/** Of names near the longest only: without it a block may exceed the frame that copies it. */
+const dictionaryBytesMax = 4 * 1024 * 1024;
 
 /** What a block is likely to hold, so that its memory need not grow: mostly what the last one held. */
 export type OpenBlockHint = { readonly ttvs: number; readonly framesBytes: number };
@@ -105,6 +107,7 @@ export class OpenBlock implements TtvBatch {
 
   get isFull(): boolean {
     const { ttvsMax, bytesMax } = this.#settings;
+    if (this.#dictionaryBytes >= dictionaryBytesMax) return true;
     return this.#count >= ttvsMax || this.framesBytes >= bytesMax;
   }
 

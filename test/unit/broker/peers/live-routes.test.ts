@@ -94,6 +94,21 @@ describe("live routes", () => {
     expect(client.got).toEqual([]);
   });
 
+  test("so they do for a shared group", async () => {
+    const [world, one, two] = await three();
+    const groups = [one, two].map((node) => {
+      const group = node.client("$share/g/$SYS/#", "dealt");
+      node.routes.live.set(group, wanted("$SYS/#"));
+      return group;
+    });
+    await world.clock.advance(100);
+    for (const value of "ab") one.publish("$SYS/broker/uptime", value);
+    await world.clock.advance(100);
+    expect(groups.map(({ got }) => got)).toEqual([["a", "b"], []]);
+    two.routes.live.removeAll(groups[1] as LiveTarget);
+    expect(two.routes.settled()).toBeUndefined();
+  });
+
   test("what is settled is known at every node that is reached, and a lost one holds up nobody", async () => {
     const [world, one, two] = await three();
     expect(two.routes.settled()).toBeUndefined();
@@ -165,6 +180,22 @@ describe("live routes", () => {
     await world.clock.advance(100);
     for (const value of values) one.publish("t", value);
     expect(groups[0]?.got.length).toBe(3 + 9);
+  });
+
+  test("a message for groups whose names no word holds comes to each, and ends no link", async () => {
+    const [world, one, two] = await three();
+    const groups = Array.from({ length: 4_200 }, (_, at) => {
+      const group = two.client(`$share/${`${at}`.padEnd(4_080, "g")}/t`, "dealt");
+      two.routes.live.set(group, wanted("t"));
+      return group;
+    });
+    const plain = two.client("plain");
+    two.routes.live.set(plain, wanted("t"));
+    await world.clock.advance(1_000);
+    one.publish("t", "v");
+    await world.clock.advance(1_000);
+    expect(one.warnings).not.toContainEqual({ event: "broker.peer_lost", node: 2 });
+    expect(new Set([...groups, plain].map(({ got }) => got.join()))).toEqual(new Set(["v"]));
   });
 
   test("when a node takes too little, QoS 0 is dropped, publishers wait, and the rest comes in order", async () => {
