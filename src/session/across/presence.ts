@@ -11,7 +11,7 @@ import { isCodedError, toError } from "../../base/index.ts";
 import type { SessionContext } from "../context.ts";
 import {
   type Arrival,
-  arrivalsMax,
+  arrivalsEnd,
   decodeArrivals,
   encodeArrivals,
   presence,
@@ -100,8 +100,10 @@ export class Presence {
   async #tell(node: number, all: readonly Arrival[]): Promise<void> {
     let at = 0;
     try {
-      for (; at < all.length; at += arrivalsMax) {
-        await this.#tellPage(node, all.slice(at, at + arrivalsMax));
+      while (at < all.length) {
+        const to = arrivalsEnd(all, at);
+        await this.#tellPage(node, all.slice(at, to));
+        at = to;
       }
     } catch (error) {
       this.#parts.context.logger.warn("session.presence_failed", { node, error });
@@ -142,8 +144,10 @@ export class Presence {
 
   #askAll(): void {
     const questions = this.#questions.splice(0);
-    for (let at = 0; at < questions.length; at += arrivalsMax) {
-      this.#ask(questions.slice(at, at + arrivalsMax)).catch((error: unknown) => {
+    const arrivals = questions.map(({ coming }) => coming);
+    for (let at = 0, to = 0; at < questions.length; at = to) {
+      to = arrivalsEnd(arrivals, at);
+      this.#ask(questions.slice(at, to)).catch((error: unknown) => {
         this.#parts.context.logger.error("session.presence_failed", { error: toError(error) });
       });
     }

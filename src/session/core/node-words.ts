@@ -46,7 +46,19 @@ export const operated = {
 const operations: ReadonlyArray<Operation["what"]> = ["end", "purge", "unsubscribe"];
 
 /** Arrivals asked about at a time. */
-export const arrivalsMax = 1_000;
+const arrivalsMax = 1_000;
+/** Letters of their client ids: a thousand of the longest would be more than a word may have. */
+const idsLengthMax = 1024 * 1024;
+
+/** Where the page ends that begins at `from`. */
+export function arrivalsEnd(arrivals: readonly Arrival[], from: number): number {
+  const last = Math.min(arrivals.length, from + arrivalsMax);
+  let to = from;
+  for (let length = 0; to < last && length < idsLengthMax; to++) {
+    length += (arrivals[to] as Arrival).clientId.length;
+  }
+  return to;
+}
 
 export function encodeArrivals(arrivals: readonly Arrival[]): Buffer {
   const out = new ByteWriter(16 + 32 * arrivals.length).varint(arrivals.length);
