@@ -5,7 +5,7 @@ import { sleep } from "../../src/base/index.ts";
 import { Rights } from "../../src/broker/access.ts";
 import type { ConnectPacket } from "../../src/mqtt/index.ts";
 import { InsideFace } from "../../src/node/embed/inside.ts";
-import { decodeAssigned, encodeAssigned } from "../../src/session/core/records.ts";
+import { decodeAssigned, encodeAssigned, encodeUntold } from "../../src/session/core/records.ts";
 import type { Qos } from "../../src/session/index.ts";
 import { groupKeys, sessionKeys } from "../../src/session/keys.ts";
 import { storeError } from "../support/fake-store.ts";
@@ -285,9 +285,13 @@ test("a group ends with its last member, leaves no row, and begins anew at the t
   const one = await join(far, "one", 1);
   one.isMute = true;
   await publish(2, 1);
+  // Of the time when its node was by itself.
+  const state = near.parts!.store.state(group);
+  const untold = state.transact(async (tx) => tx.put(groupKeys(group).untold, encodeUntold(5)));
+  await cluster.clock.complete(untold);
   await SimClient.connect(near, "one", inMemory);
   await until(() => cluster.machines.every((machine) => groupsAt(machine).length === 0));
-  const rows = near.parts!.store.state(group).list("group/", { countMax: 9 });
+  const rows = state.list("group/", { countMax: 9 });
   expect(await cluster.clock.complete(rows)).toEqual([]);
   expect(await writer.ask(nextPublish(1), "puback")).toMatchObject({ reasonCode: 0x10 });
   published = [];

@@ -126,21 +126,20 @@ export class InsideFace implements Inside {
     const { broker, clock, node } = this.#parts;
     const place = node === undefined ? "" : `at ${node}/`;
     const id = name === undefined ? `${place}${++this.#subscriptionCount}` : `by name/${name}`;
+    const onOpen = (opened: InsideSubscription): void => {
+      this.#checkOpen();
+      this.#subscriptions.add(opened);
+    };
     const onClose = (closed: InsideSubscription): boolean => this.#subscriptions.delete(closed);
     // A copy: it is read when the session is there, and the caller has gone on.
     const request = {
       clientId: insidePrefix + id,
       filters: [...wanted],
       options,
+      onOpen,
       onClose,
     };
-    const subscription = await this.#calls.track(openSubscription(broker.sessions, clock, request));
-    if (this.#gone !== undefined) {
-      await subscription.close();
-      throw this.#gone;
-    }
-    this.#subscriptions.add(subscription);
-    return subscription;
+    return await this.#calls.track(openSubscription(broker.sessions, clock, request));
   }
 
   history(filter: string, options: HistoryOptions = {}): InsideHistory {

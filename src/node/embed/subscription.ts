@@ -79,6 +79,8 @@ export type SubscriptionRequest = {
   readonly clientId: string;
   readonly filters: readonly string[];
   readonly options: SubscribeOptions;
+  /** In the turn in which the program gets it. What it throws refuses the subscription. */
+  readonly onOpen: (opened: InsideSubscription) => void;
   readonly onClose: (closed: InsideSubscription) => void;
 };
 
@@ -109,7 +111,7 @@ const failureMin = 0x80;
 export async function openSubscription(
   sessions: Sessions,
   clock: Clock,
-  { clientId, filters, options, onClose }: SubscriptionRequest,
+  { clientId, filters, options, onOpen, onClose }: SubscriptionRequest,
 ): Promise<InsideSubscription> {
   const { name, qos = 1, expiryS = week, windowMax = windowMaxDefault, retained = true } = options;
   options.signal?.throwIfAborted();
@@ -147,6 +149,7 @@ export async function openSubscription(
       await session.unsubscribe(had.filter((filter) => !filters.includes(filter)));
     }
     options.signal?.throwIfAborted();
+    onOpen(link);
     session.open();
     session.sendRetained(results);
     link.handOver(options.signal);
@@ -174,8 +177,8 @@ class LoopLink implements SessionLink, InsideSubscription {
   /** Calls of `next`, in their order; bounded by the loop, which as a rule makes one at a time. */
   readonly #waiting: Waiting[] = [];
   #forgetSignal: () => void = () => undefined;
-  /** Ends the report of a dropped database, which is acknowledged like a message. */
-  #heard: (() => void) | undefined;
+  /** End the reports that are acknowledged like a message: of a dropped database, of each group. */
+  readonly #heard = new Set<() => void>();
   #isHandedOver = false;
   #isFull = false;
   #end: { readonly error: Error | undefined } | undefined;
@@ -244,7 +247,7 @@ class LoopLink implements SessionLink, InsideSubscription {
 
   lost(count: number, heard?: () => void): void {
     if (this.#end === undefined) this.lostCount += count;
-    this.#heard ??= heard;
+    if (heard !== undefined) this.#heard.add(heard);
   }
 
   end(reasonCode: number): void {
@@ -278,8 +281,9 @@ class LoopLink implements SessionLink, InsideSubscription {
   }
 
   #acknowledgeReport(): void {
-    if (this.#isHandedOver && this.#end === undefined) this.#heard?.();
-    this.#heard = undefined;
+    if (this.#heard.size === 0 || !this.#isHandedOver || this.#end !== undefined) return;
+    for (const heard of this.#heard) heard();
+    this.#heard.clear();
   }
 
   async return(): Promise<IteratorResult<InsideMessage>> {

@@ -51,7 +51,7 @@ export interface GroupHost {
   readonly isBusy: boolean;
   /** Nobody could take a message: reading does not begin, and no offer is looked at. */
   readonly isAway?: boolean;
-  /** Of what was `missed`, how much no member has heard of. It is stored with the cursor. */
+  /** Of what was `missed`, how much no member has acknowledged. It is stored with the cursor. */
   readonly untoldCount?: number;
   deal(message: DeliverableTtv, assignment: Assignment, inDoubt: boolean): DealOutcome;
   returned(assignment: Assignment): void;
@@ -97,8 +97,8 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
   readonly #reservation: Reservation;
   readonly #start: Positions;
   #dropped: number;
-  /** What its row says; 0 without one. */
-  #untoldCount: number;
+  /** What its row says; 0 without one. Not known until a write of it has succeeded. */
+  #untoldCount: number | undefined;
   #epoch: number | undefined;
   #subscriber: Subscriber<undefined> | undefined;
   /** Of its filter, looked up once: a list asks all groups. It stays the same until `close`. */
@@ -328,7 +328,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     if (this.#closed) return false;
     const taken = this.#take(ttv);
     if (taken) this.#pass(ttv);
-    else this.#stall(ttv);
+    else this.#stall(ttv.ref.shard);
     if (this.#reservation.wanted) this.#changed(this.#reservation.urgent);
     return taken;
   }
@@ -383,11 +383,9 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     this.#changed(false);
   }
 
-  /** The next reader begins here: it would count again what this one has found missing before it. */
-  #stall({ ref, timeUs }: DeliverableTtv): void {
-    this.#cursor.set(ref.shard, timeUs - 1);
+  #stall(shard: number): void {
     this.#waits = true;
-    this.#atTail.delete(ref.shard);
+    this.#atTail.delete(shard);
   }
 
   #adoptPositions(): void {
@@ -479,6 +477,7 @@ export class GroupStore implements Checkpointed, SubscriberPort<undefined>, Assi
     if (untoldCount !== this.#untoldCount) {
       const value = untoldCount === 0 ? undefined : encodeUntold(untoldCount);
       writes.push({ key: keys.untold, value });
+      this.#untoldCount = undefined;
     }
     // Any other is of a dropped database: `logShards` also has those that are not open yet, and a
     // dealer begins behind a barrier of the catalogue. What is in hand has its own record.

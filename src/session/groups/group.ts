@@ -68,9 +68,9 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
   readonly #connected = new SlimMap<Member, Connected>();
   /** The same by place; made anew for the first message behind a departure. */
   #places: Connected[] | undefined;
-  /** Those of them that can be told of losses; as a rule none. */
-  readonly #hearing = new SlimSet<Member>();
-  /** Stored messages that were lost while there was none: the next one hears of them. */
+  /** Those of them that can be told of losses, each with how it says so; as a rule none. */
+  readonly #hearing = new SlimMap<Member, () => void>();
+  /** Stored messages whose loss none of them has acknowledged: each that comes is told. */
   #untoldCount = 0;
   /** Durable sessions with a subscription above QoS 0, by their level in keys. */
   readonly #durableMembers = new Set<string>();
@@ -236,8 +236,11 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     const connected = new Connected(member, subscription);
     this.#connected.set(member, connected);
     this.#places?.push(connected);
-    if (member.hearer !== undefined) this.#hearing.add(member);
-    this.#tellUntold();
+    if (member.hearer !== undefined) {
+      const heard = (): void => this.#heardBy(member);
+      this.#hearing.set(member, heard);
+      if (this.#untoldCount > 0) member.hearer.lost?.(this.#untoldCount, heard);
+    }
     if (isFirst) {
       const everything = { noLocal: false, retainAsPublished: true, retainHandling: 2 } as const;
       const own = { filter: this.filter, qos: 2, identifier: 0, ...everything } as const;
@@ -432,12 +435,12 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
 
   missed(count: number): void {
     this.#untoldCount += count;
-    this.#tellUntold();
+    for (const [{ hearer }, heard] of this.#hearing.entries()) hearer?.lost?.(count, heard);
   }
 
-  #tellUntold(): void {
-    if (this.#untoldCount === 0 || this.#hearing.size === 0) return;
-    this.#tell(this.#untoldCount);
+  /** One that is still here has been told of all. */
+  #heardBy(member: Member): void {
+    if (this.#untoldCount === 0 || !this.#hearing.has(member)) return;
     this.#untoldCount = 0;
     this.#stored?.told();
   }
@@ -455,7 +458,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
 
   /** Any of them might have got these. */
   #tell(count: number): void {
-    for (const { hearer } of this.#hearing.values()) hearer?.lost?.(count);
+    for (const { hearer } of this.#hearing.keys()) hearer?.lost?.(count);
   }
 
   #doubt(clientId: string, assignment: Assignment): void {

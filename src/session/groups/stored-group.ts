@@ -122,7 +122,7 @@ export async function readStoredGroup(
   };
 }
 
-/** Of what a group has lost, how much no member has heard of. Behind damage, all. */
+/** Of what a group has lost, how much no member has acknowledged. Behind damage, all. */
 export async function readUntold(
   source: GroupSource,
   { name, dropped }: StoredGroup,

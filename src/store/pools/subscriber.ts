@@ -188,10 +188,8 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
         ? undefined
         : source.missedToTail(this.#wantedAfter(reader), this.#wants(reader));
       letGo(reader);
-      reader.positionUs = Math.max(reader.positionUs, missed?.toUs ?? source.appliedUs);
       try {
-        this.#port.moved(source.number, reader.positionUs);
-        this.#tellMissed(missed);
+        this.#pass(reader, missed?.toUs ?? source.appliedUs, missed);
         if (this.#byOrdinal[source.ordinal] === undefined) this.#port.reachedTail?.(source.number);
       } catch (error) {
         this.#offerFailed(error);
@@ -435,7 +433,6 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
       const cursor = reader.cursor;
       if (cursor === undefined) return "idle";
       const item = cursor.peek();
-      this.#tellMissed(cursor.takeMissed());
       if (item instanceof Promise) return item;
       if (item === "later" && this.#order === this.#ownOrder) return "idle";
       if (item === "later") {
@@ -443,12 +440,14 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
         this.#order = this.#ownOrder;
         return "more";
       }
+      // Not before it is known what follows: whoever stopped in between would be told again.
+      const missed = cursor.takeMissed();
       if (item === "end") {
-        reader.positionUs = Math.max(reader.positionUs, cursor.untilUs);
         letGo(reader);
-        this.#port.moved(reader.source.number, reader.positionUs);
+        this.#pass(reader, cursor.untilUs, missed);
         continue;
       }
+      if (missed !== undefined) this.#pass(reader, item.ttv.timeUs - 1, missed);
       const awaited = this.#awaitedBy(reader);
       const limitUs = limitBy(awaited);
       if (awaited !== undefined && item.ttv.timeUs > limitUs) {
@@ -520,10 +519,7 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
         return undefined;
       }
       if (missed !== undefined && (!hasMore || missed.fromUs <= this.#wantedAfter(reader))) {
-        reader.positionUs = Math.max(reader.positionUs, missed.toUs);
-        // Who writes the loss down writes with it that it has passed it.
-        this.#port.moved(source.number, reader.positionUs);
-        this.#tellMissed(missed);
+        this.#pass(reader, missed.toUs, missed);
         continue;
       }
       const untilUs = Math.min(source.appliedUs, missed?.fromUs ?? Number.POSITIVE_INFINITY);
@@ -534,7 +530,10 @@ export class SubscriberState implements Subscriber, UseOwner, Resting {
     }
   }
 
-  #tellMissed(missed: MissedReport | undefined): void {
+  /** Who writes a loss down writes with it that it has passed it. */
+  #pass(reader: Reader, untilUs: number, missed: MissedReport | undefined): void {
+    reader.positionUs = Math.max(reader.positionUs, untilUs);
+    this.#port.moved(reader.source.number, reader.positionUs);
     if (missed === undefined || missed.count === 0) return;
     this.#parts.counters.missedReports++;
     this.#port.missed(missed);

@@ -141,7 +141,7 @@ describe("a slab", () => {
     expect(quarantined(m).length).toBeGreaterThan(0);
   });
 
-  test("that was sealed and lost its blocks tells its readers of each", async () => {
+  test("that was sealed and lost its blocks tells its readers of all", async () => {
     const m = oneShard(4);
     const lastUs = await threeGenerations(m);
     m.kv.damage(`${shardDir(m)}/g00000002/blocks`);
@@ -149,7 +149,7 @@ describe("a slab", () => {
       const { store } = await m.boot();
       const reader = await readAll(m, store);
       expect(reader.values.map((value) => value[0])).toEqual([..."11113333"]);
-      expect(reader.missedReports.map(({ count }) => count)).toEqual([1, 1, 1, 1]);
+      expect(reader.missedReports.map(({ count }) => count)).toEqual([4]);
       expect(reader.missedReports[0]!.fromUs).toBeGreaterThanOrEqual(lastUs[1]!);
       expect(reader.missedReports.at(-1)!.toUs).toBeLessThanOrEqual(lastUs[2]!);
       await m.clock.advance(5_000);

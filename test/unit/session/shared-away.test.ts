@@ -6,6 +6,7 @@ import type { Member } from "../../../src/session/groups/member.ts";
 import { consumedFloors } from "../../../src/session/index.ts";
 import { groupKeys } from "../../../src/session/keys.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
+import { storeError } from "../../support/fake-store.ts";
 import { subscription, type TestClient, World } from "../../support/session-world.ts";
 
 const shared = "$share/g/t/#";
@@ -19,6 +20,12 @@ const payloadsOf = (client: TestClient) => published(client).map((one) => one.sp
 function readerCount(world: World): number {
   const { tail, behind } = storeOf(world).pools();
   return tail + behind;
+}
+
+/** A member that hears of losses, and takes nothing. */
+function join(world: World, lost: (count: number, heard?: () => void) => void): void {
+  const member = { clientId: "loop", hearer: { lost }, deal: () => "wait" } as unknown as Member;
+  (world.sessions.sharedGroups as SharedGroups).group(shared).connect(member, subscription(shared));
 }
 
 /** The only member of a group, which has left. */
@@ -47,6 +54,16 @@ async function withBacklogInDatabase() {
     return world.clock.complete(operator.dropDatabase("d", { force: true, giveUp }));
   };
   return { world, member, drop };
+}
+
+/** A packing has taken 20 messages in front of one that is kept. */
+async function packBehindGap(world: World): Promise<void> {
+  const { operator } = storeOf(world);
+  for (let n = 0; n < 20; n++) await world.publish("p", "t/1", "brief", { expiryS: 1 });
+  await world.publish("p", "t/1", "kept");
+  await world.clock.complete(operator.rotate());
+  await world.advance(2_000);
+  await world.clock.complete(operator.repack({ all: true }));
 }
 
 test("messages for groups without a connected member are offered to none, and write no row", async () => {
@@ -205,6 +222,22 @@ test("what no member has heard of it goes with the group", async () => {
   expect(await world.clock.complete(rows())).toEqual([]);
 });
 
+test("what a member has heard stays heard behind a write of unknown fate", async () => {
+  const { world, drop } = await withBacklogInDatabase();
+  const shard = world.anyStore.state(shared);
+  const { untold } = groupKeys(shared);
+  const write = shard.write.bind(shard);
+  const unsure = vi.spyOn(shard, "write").mockImplementation((rows, guards, done, admission) => {
+    const failing = () => done(storeError("STORE_OUTCOME_UNKNOWN", "retry"), 0);
+    write(rows, guards, rows.some(({ key }) => key === untold) ? failing : done, admission);
+  });
+  await drop();
+  unsure.mockRestore();
+  join(world, (_count, heard) => heard?.());
+  await world.advance(5_000);
+  expect(await world.clock.complete(shard.get(untold))).toBeUndefined();
+});
+
 test("damage to that figure leaves all that the group has lost to be told", async () => {
   const { world, drop } = await withBacklogInDatabase();
   await drop();
@@ -213,8 +246,7 @@ test("damage to that figure leaves all that the group has lost to be told", asyn
   await world.clock.complete(damage);
   await world.crash();
   const lost = vi.fn();
-  const member = { clientId: "loop", hearer: { lost } } as unknown as Member;
-  (world.sessions.sharedGroups as SharedGroups).group(shared).connect(member, subscription(shared));
+  join(world, (count) => lost(count));
   expect(lost.mock.calls).toEqual([[3]]);
 });
 
@@ -232,12 +264,7 @@ test.each(["stays", "leaves"])("and by one whose slow member %s during the drop"
 
 test("what a packing took is counted once, however often a member without room comes", async () => {
   const { world, member } = await startAway();
-  const { operator } = storeOf(world);
-  for (let n = 0; n < 20; n++) await world.publish("p", "t/1", "brief", { expiryS: 1 });
-  await world.publish("p", "t/1", "kept");
-  await world.clock.complete(operator.rotate());
-  await world.advance(2_000);
-  await world.clock.complete(operator.repack({ all: true }));
+  await packBehindGap(world);
   member.areRulesStale = true;
   for (const end of [() => world.advance(6_000), () => world.crash()]) {
     await member.connect();
@@ -250,4 +277,29 @@ test("what a packing took is counted once, however often a member without room c
   await world.advance(200);
   expect(payloadsOf(member)).toEqual(["kept"]);
   expect(summaryOf(world).dropped).toBe(20);
+});
+
+test.each([
+  [shared, "during the read behind it"],
+  ["t/#", "during the read behind it"],
+  ["t/#", "without room"],
+])("a gap is counted once for %s, whose reader leaves %s", async (filter, how) => {
+  const world = await World.start({ machineSeed: 1 });
+  const reader = await world.client("reader").connect();
+  await reader.subscribe(filter);
+  await reader.disconnect();
+  await world.publish("p", "t/1", "fills the window");
+  await packBehindGap(world);
+  const { counters } = world.sessions;
+  await reader.connect({ hold: true, receiveMaximum: 1 });
+  reader.session!.open();
+  await world.clock.runUntil(() => counters.missed > 0);
+  if (how === "without room") await world.advance(200);
+  await reader.drop();
+  await world.advance(6_000);
+  reader.autoAck = true;
+  await reader.connect();
+  await world.advance(200);
+  expect(payloadsOf(reader).at(-1)).toBe("kept");
+  expect(counters.missed).toBe(20);
 });

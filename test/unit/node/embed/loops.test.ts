@@ -221,6 +221,14 @@ describe("the report of a dropped database", () => {
     expect((await subscribe("a", options)).lostCount).toBe(20);
   });
 
+  test("outlives a subscribe that the end of the broker overtakes", async () => {
+    const { world, inside } = await startBehindDrop();
+    const failing = inside.subscribe("a", options);
+    await inside.close();
+    await expect(world.clock.complete(failing)).rejects.toMatchObject({ code: "NODE_CLOSED" });
+    expect(await lostBehindCrash(world)).toBe(20);
+  });
+
   test("outlives a crash right behind the drop, where a loop was open", async () => {
     const { world, subscribe, publish, drop } = await startWithDatabase();
     await subscribe("d/#", options);
@@ -267,7 +275,20 @@ describe("what its shared group loses", () => {
       const inside = new InsideFace({ store: world.store.inner as LocalStore, clock, broker });
       const messages = await clock.complete(inside.subscribe("$share/g/d/#", { name: "n" }));
       expect([await loop(messages), messages.lostCount]).toEqual([[], lostCount]);
+      await world.advance(1000);
     }
+  });
+
+  test.each([{}, { name: "n" }])("outlives a subscribe with %o that fails", async (options) => {
+    const { world, inside, subscribe, loop, publish, drop } = await startWithDatabase();
+    await loop(await subscribe("$share/g/d/#", { name: "n" }));
+    await publish("d/a", numbers(20));
+    await drop();
+    const abort = new AbortController();
+    const failing = inside.subscribe("$share/g/d/#", { ...options, signal: abort.signal });
+    abort.abort(new Error("not now"));
+    await expect(world.clock.complete(failing)).rejects.toThrow("not now");
+    expect((await subscribe("$share/g/d/#", options)).lostCount).toBe(20);
   });
 
   test.each([0, 1] as const)("for want of room at QoS %i is told", async (qos) => {
