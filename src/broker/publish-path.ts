@@ -16,7 +16,7 @@ import {
   type InboundPublish,
   type StoredFrame,
 } from "../mqtt/index.ts";
-import type { Qos, Retained, Will, WillPublisher } from "../session/index.ts";
+import type { Qos, Retained, Will, WillMark, WillPublisher } from "../session/index.ts";
 import type {
   AppendOutcome,
   AppendRequest,
@@ -367,19 +367,15 @@ export class PublishPath implements WillPublisher {
     will: Will,
     clientId: string,
     user: string | undefined,
-    stamp: WriterStamp | undefined,
-    isOwed?: () => Promise<boolean>,
+    mark: WillMark | undefined,
   ): Promise<void> {
-    const { counters, log, store, rights } = this.#parts;
+    const { counters, log, rights } = this.#parts;
     // Not a later connection: it may never pause, and on a cluster what it retains waits for this.
     const before = [...(this.#queues.get(clientId) ?? [])].filter(({ isOpen }) => isOpen !== true);
     await Promise.all(before.map((queue) => queue.idle()));
     // By a process that ended before it could note that. The log has the retained write before it.
+    if (await mark?.hasGoneOut()) return;
     const { topic } = will;
-    if (stamp !== undefined) {
-      const asked = store.askWriterResult?.(stamp, clientId, topic);
-      if ((asked ? await asked : store.writerResult(stamp, clientId, topic)) !== undefined) return;
-    }
     const client = await rights.clientOf({ clientId, user });
     if (client === undefined || !rights.mayWill(client, topic)) {
       if (client !== undefined && rights.mayBeStale) {
@@ -390,7 +386,8 @@ export class PublishPath implements WillPublisher {
       throw brokerErrors.publishDenied({ clientId, topic: JSON.stringify(topic) });
     }
     const allowed = await this.#hooked(will, Object.freeze({ clientId, user, remote: "" }));
-    await this.#publishWhole(this.#wholeOf(allowed, clientId), stamp, isOwed);
+    const stamp = await mark?.stampFor(allowed.topic);
+    await this.#publishWhole(this.#wholeOf(allowed, clientId), stamp, mark?.isOwed);
   }
 
   /** A will is asked for when it is published: hooks of today decide. */

@@ -333,7 +333,8 @@ function addOnceRules(add: Add): void {
       await rig.end();
       store = await rig.open();
       deepEqual(await stamped(1), first);
-      equal(store.writerResult({ name: "w", epoch, sequence: 1 }, "p"), timeOf(first));
+      equal(await store.hasAppended({ name: "w", epoch, sequence: 1 }, "p"), true);
+      equal(await store.hasAppended({ name: "w", epoch, sequence: 2 }, "p"), false);
       const newer = await store.openWriter("w", "p");
       await refuses("STORE_WRITER_FENCED", () => stamped(2));
       epoch = newer;

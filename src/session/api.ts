@@ -141,21 +141,29 @@ export interface LiveTarget {
   deliverRun?(run: MessageRun, subscriptions: readonly Subscription[]): number;
 }
 
+/** What lets the will of a durable session go out once, whoever tries and however often. */
+export interface WillMark {
+  /** By an earlier attempt, of any process. */
+  hasGoneOut(): Promise<boolean>;
+  /** What it is appended under. `topic`: as it is published, which decides where its writer is. */
+  stampFor(topic: string): Promise<WriterStamp>;
+  /** Where another node may publish it too: see `Retained.putIf`. */
+  readonly isOwed: (() => Promise<boolean>) | undefined;
+}
+
 /** Publishing on behalf of a client that is gone: wills. */
 export interface WillPublisher {
   /**
    * Runs the whole publish path (rights, retained, store, fan-out). Resolves when durable. A
    * rejection of kind `invalid` drops the will for good; after any other it is tried again. Called
-   * before `connect` resolves too: it must not wait for that connection. With a `stamp` the will is
-   * appended under it, whether somebody durable wants it or not; nothing is done when that was done
-   * before. `isOwed`, where another node may publish it too: see `Retained.putIf`.
+   * before `connect` resolves too: it must not wait for that connection. With a `mark` the will is
+   * appended, whether somebody durable wants it or not; nothing is done when it has gone out.
    */
   publishWill(
     will: Will,
     clientId: string,
     user: string | undefined,
-    stamp: WriterStamp | undefined,
-    isOwed?: () => Promise<boolean>,
+    mark: WillMark | undefined,
   ): Promise<void>;
   /** Resolves when what earlier connections of this client have published is finished. */
   idleOf?(clientId: string): Promise<void>;

@@ -12,7 +12,7 @@
 
 import { isCodedError } from "../base/index.ts";
 import type { MapEntry, MapWrite, Store, WriterStamp } from "../store/index.ts";
-import type { ConnectRequest, Will } from "./api.ts";
+import type { ConnectRequest, Will, WillMark } from "./api.ts";
 import type { SessionContext } from "./context.ts";
 import { decodeFire, encodeFire, type FireRecord } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
@@ -32,8 +32,10 @@ export type MarkedWill = {
   /** Undefined: not stored. Names the writer too. */
   readonly key: string | undefined;
   attempts: number;
-  /** When this node took the mark, where others may have it too. */
-  takenUs?: number;
+  /** Commit time of the mark as this node has read it, where others may have it too. */
+  readUs?: number;
+  /** Where its writer was opened: a hook may have changed the topic. */
+  writerTopic?: string;
   /** A writer that was lost. */
   fencedEpoch?: number;
 };
@@ -43,7 +45,7 @@ export class WillFirer {
   readonly #turnstile: Turnstile;
   /** Marked by an earlier run or failed in this one, by client id. */
   readonly #pending = new Map<string, MarkedWill[]>();
-  /** Clients whose wills have a timer. One for all of them: each would try all, and multiply. */
+  /** Clients whose one retry is planned or under way. Each tries all wills: more would multiply. */
   readonly #timed = new Set<string>();
   /** How many wills without a mark are not over, by client id. */
   readonly #unstored = new Map<string, number>();
@@ -73,23 +75,34 @@ export class WillFirer {
     }
   }
 
-  #keep({ key, value }: Pick<MapEntry, "key" | "value">): void {
+  #keep(entry: Pick<MapEntry, "key" | "value">): void {
+    const { key } = entry;
+    const record = this.#read(entry);
+    if (record === undefined) return;
+    const known = this.#pending.get(record.clientId);
+    if (!known?.some((marked) => marked.key === key)) this.#add({ key, record, attempts: 0 });
+  }
+
+  #read({ key, value }: Pick<MapEntry, "key" | "value">): FireRecord | undefined {
     try {
-      const record = decodeFire(value);
-      const known = this.#pending.get(record.clientId);
-      if (known?.some((marked) => marked.key === key)) return;
-      this.#add({ key, record, attempts: 0 });
+      return decodeFire(value);
     } catch (error) {
       this.#context.counters.recordsCorrupt++;
       this.#context.logger.error("session.record_corrupt", { key, error });
+      return undefined;
     }
   }
 
-  /** The grace is over: publishes everything left marked, side by side: each may wait for rights. */
-  async firePending(): Promise<void> {
+  /** The grace is over: publishes everything left marked. */
+  firePending(): Promise<void> {
+    return this.#fire([...this.#pending.keys()]);
+  }
+
+  /** Side by side: each may wait for rights. */
+  async #fire(clientIds: Iterable<string>): Promise<void> {
     const lanes = new Lanes(this.#context.settings.timerJobsMax);
     let failure: unknown;
-    for (const clientId of [...this.#pending.keys()]) {
+    for (const clientId of clientIds) {
       const fire = async (): Promise<void> => {
         if (!this.#stopped) await this.finishPending(clientId);
       };
@@ -134,26 +147,24 @@ export class WillFirer {
     for (const entry of found) if (entry !== undefined) this.#keep(entry);
   }
 
-  /** Marks that whoever made them has not got rid of in a while. */
-  async adopt(entries: readonly MapEntry[]): Promise<void> {
-    for (const entry of entries) this.#keep(entry);
-    await this.firePending();
+  /**
+   * Marks that whoever made them has not got rid of in a while. Not those that are tried again here
+   * anyway: an attempt may wait long for a majority, and the sweep of the whole shard with it.
+   */
+  adopt(entries: readonly MapEntry[]): Promise<void> {
+    const clientIds = new Set(entries.flatMap((entry) => this.#read(entry)?.clientId ?? []));
+    return this.#fire(clientIds.difference(this.#timed));
   }
 
   /** REQUIRES: the client's turn. Never rejects. */
   async publish(marked: MarkedWill): Promise<void> {
-    const { store, wills, counters, owner } = this.#context;
+    const { wills, counters } = this.#context;
     const { will, clientId, user } = marked.record;
     if (marked.attempts++ === 0 && this.#isBehind(marked)) await this.#publishPending(clientId);
     try {
       if (this.#isBehind(marked)) throw sessionErrors.willBehind();
       if (!(await this.#isLeft(marked))) return;
-      const wasOpen = marked.record.writerEpoch !== 0;
-      const stamp = await this.#stampOf(marked);
-      const isOwed = owner && stamp && (() => this.#isMarked(clientId, stamp.name));
-      // Whoever opened the writer may have published it, and by other routes than those known here.
-      const isOut = wasOpen && stamp && (await store.hasAppended?.(stamp, clientId));
-      if (!isOut) await wills.publishWill(will, clientId, user, stamp, isOwed);
+      await wills.publishWill(will, clientId, user, this.#markOf(marked));
       counters.willsPublished++;
     } catch (error) {
       if (!isFinal(error, marked)) {
@@ -218,7 +229,7 @@ export class WillFirer {
     );
   }
 
-  /** Takes the mark as it stands where other nodes may have it too. False: the will has gone out. */
+  /** Reads the mark as it stands where other nodes may have it too. False: the will has gone out. */
   async #isLeft(marked: MarkedWill): Promise<boolean> {
     const { key, record } = marked;
     const { owner, store } = this.#context;
@@ -228,7 +239,7 @@ export class WillFirer {
     const { writerEpoch } = decodeFire(entry.value);
     // One that was closed or opened anew is of no use any more.
     record.writerEpoch = writerEpoch === marked.fencedEpoch ? 0 : writerEpoch;
-    if (record.writerEpoch === 0) marked.takenUs = await this.#rewrite(marked, entry.timeUs);
+    marked.readUs = entry.timeUs;
     return true;
   }
 
@@ -238,22 +249,35 @@ export class WillFirer {
     return (await shard.get(key)) !== undefined;
   }
 
-  /** The writer is opened once and its epoch is durable in the mark before anything is appended. */
-  async #stampOf(marked: MarkedWill): Promise<WriterStamp | undefined> {
+  #markOf(marked: MarkedWill): WillMark | undefined {
     const { key, record } = marked;
     if (key === undefined) return undefined;
-    const { store } = this.#context;
-    const { clientId, will } = record;
-    if (record.writerEpoch === 0) {
-      record.writerEpoch = await store.openWriter(key, clientId, will.topic);
-      try {
-        await this.#rewrite(marked, marked.takenUs);
-      } catch (error) {
-        record.writerEpoch = 0;
-        throw error;
-      }
+    const { store, owner } = this.#context;
+    const stamp = (): WriterStamp => ({ name: key, epoch: record.writerEpoch, sequence: 1 });
+    return {
+      // Whoever opened the writer may have published it, and by other routes than those known here.
+      hasGoneOut: async () =>
+        record.writerEpoch !== 0 && (await store.hasAppended(stamp(), record.clientId)),
+      stampFor: async (topic) => {
+        if (record.writerEpoch === 0) await this.#openWriter(marked, key, topic);
+        return stamp();
+      },
+      isOwed: owner && (() => this.#isMarked(record.clientId, key)),
+    };
+  }
+
+  /** The writer is opened once and its epoch is durable in the mark before anything is appended. */
+  async #openWriter(marked: MarkedWill, key: string, topic: string): Promise<void> {
+    const { record, readUs } = marked;
+    const takenUs = readUs === undefined ? undefined : await this.#rewrite(marked, readUs);
+    record.writerEpoch = await this.#context.store.openWriter(key, record.clientId, topic);
+    marked.writerTopic = topic;
+    try {
+      await this.#rewrite(marked, takenUs);
+    } catch (error) {
+      record.writerEpoch = 0;
+      throw error;
     }
-    return { name: key, epoch: record.writerEpoch, sequence: 1 };
   }
 
   #rewrite({ key = "", record }: MarkedWill, knownUs: number | undefined): Promise<number> {
@@ -263,7 +287,7 @@ export class WillFirer {
   }
 
   #retry(marked: MarkedWill, error: unknown): void {
-    const { clock, settings, counters, logger } = this.#context;
+    const { counters, logger } = this.#context;
     const { record, attempts } = marked;
     const { clientId } = record;
     counters.willsFailed++;
@@ -274,20 +298,27 @@ export class WillFirer {
       record.writerEpoch = 0;
     }
     this.#add(marked);
-    if (this.#timed.has(clientId)) return;
+    this.#planRetry(clientId);
+  }
+
+  #planRetry(clientId: string): void {
+    const { clock, settings } = this.#context;
+    const [first] = this.#pending.get(clientId) ?? [];
+    if (first === undefined || this.#timed.has(clientId)) return;
     this.#timed.add(clientId);
-    const delayMs = settings.retryDelayMs * 2 ** Math.min(attempts, 16);
-    clock.schedule(Math.min(delayMs, settings.retryDelayMsMax), () => {
+    const attempt = async (): Promise<void> => {
+      // Where marks cannot be listed, those that are known are tried.
+      await this.finishPending(clientId).catch(() => this.#publishPending(clientId));
       this.#timed.delete(clientId);
-      if (this.#stopped) return;
-      // Where marks cannot be listed, the attempt still sets the next timer.
-      const attempt = () =>
-        this.finishPending(clientId).catch(() => this.#publishPending(clientId));
-      void this.#turnstile.run(clientId, attempt);
+      this.#planRetry(clientId);
+    };
+    const delayMs = settings.retryDelayMs * 2 ** Math.min(first.attempts, 16);
+    clock.schedule(Math.min(delayMs, settings.retryDelayMsMax), () => {
+      if (!this.#stopped) void this.#turnstile.run(clientId, attempt);
     });
   }
 
-  async #unmark({ key, record }: MarkedWill): Promise<void> {
+  async #unmark({ key, record, writerTopic }: MarkedWill): Promise<void> {
     if (key === undefined) return;
     const { store, logger, counters } = this.#context;
     const { clientId, writerEpoch, will } = record;
@@ -300,7 +331,7 @@ export class WillFirer {
     }
     if (writerEpoch === 0) return;
     // Nobody waits for it: what is left goes when the table of writers is full.
-    store.closeWriter(key, clientId, will.topic).catch(() => {
+    store.closeWriter(key, clientId, writerTopic ?? will.topic).catch(() => {
       counters.willWritersLeft++;
     });
   }

@@ -518,19 +518,11 @@ export interface Store {
    * is what it appends to, where that may be routed to another database than `messages`.
    */
   openWriter(name: string, publisher: string, topic?: string): Promise<number>;
-  /** Commit time of what was appended under this stamp; undefined when it was not. */
-  writerResult(stamp: WriterStamp, publisher: string, topic?: string): number | undefined;
-  /** In the place of that, where the shard lies at other nodes of a cluster; else undefined. */
-  askWriterResult?(
-    stamp: WriterStamp,
-    publisher: string,
-    topic?: string,
-  ): Promise<number | undefined> | undefined;
   /**
    * Whether something was appended under this stamp, at any node and wherever its topic led then.
    * @throws what a barrier throws.
    */
-  hasAppended?(stamp: WriterStamp, publisher: string): Promise<boolean>;
+  hasAppended(stamp: WriterStamp, publisher: string): Promise<boolean>;
   /** Forgets a writer that appends nothing more. Resolves when durable. */
   closeWriter(name: string, publisher: string, topic?: string): Promise<void>;
   /** Why appends would not be taken now: full disk, quota, write buffer at its brim, failure. */

@@ -414,14 +414,6 @@ export class LocalStore implements Store {
     return this.#databases.writerShard(publisher, topic).openWriter(name);
   }
 
-  writerResult(stamp: WriterStamp, publisher: string, topic?: string): number | undefined {
-    return this.#databases.writerShard(publisher, topic).writerResult(stamp);
-  }
-
-  askWriterResult(stamp: WriterStamp, publisher: string, topic?: string) {
-    return this.#databases.writerShard(publisher, topic).askWriterResult?.(stamp);
-  }
-
   async hasAppended(stamp: WriterStamp, publisher: string): Promise<boolean> {
     await this.catalogueBarrier();
     return this.#databases.hasAppended(stamp, publisher, (shard) => this.barrier(shard));

@@ -300,3 +300,33 @@ test("retained messages stay owed at such a node where a SUBSCRIBE for them agai
   expect(second.received).toContainEqual(expect.objectContaining({ reasonCodes: [0x97] }));
   expect(second.payloads(added)).toEqual(["kept"]);
 });
+
+test("a will that waits for a database without a leader holds up no other, and goes out", async () => {
+  const { cluster, clock, leader } = await start(
+    "leaderless",
+    (store) => store.state("one").number,
+  );
+  const { store } = leader.parts!;
+  await clock.complete(store.operator.createDatabase(metrics));
+  const watcher = await SimClient.connect(leader, "watcher", clean);
+  await watcher.ask(subscribePacket("state", 1), "suback");
+  const connect = (id: string, willDelayS: number) => {
+    const will = { topic: "state", payload: Buffer.from(id), qos: 1, retain: false } as const;
+    return SimClient.connect(leader, id, { will: { ...will, properties: { willDelayS } } });
+  };
+  const besideId = [..."abcdefgh"].find((id) => store.state(id) === store.state("one"))!;
+  const [one, beside] = [await connect("one", 0), await connect(besideId, 2)];
+  const hears = cluster.machines.map((each) => each.deafen(store.shardOf("m/1", "one")));
+  // Its writer is open by then.
+  vi.spyOn(store, "append").mockImplementationOnce((_, done) =>
+    done(storeError("STORE_FATE_UNKNOWN", "retry"), undefined),
+  );
+  one.drop();
+  await clock.advance(20_000);
+  beside.drop();
+  await clock.advance(4_000);
+  expect(watcher.payloads("state")).toEqual([besideId]);
+  for (const hear of hears) hear();
+  await clock.advance(10_000);
+  expect(watcher.payloads("state")).toEqual([besideId, "one"]);
+});

@@ -41,10 +41,7 @@ async function elsewhereRig(): Promise<BackendRig> {
   };
 }
 
-/** They ask what the node itself holds: `writerResult` has `askWriterResult` in its place there. */
-const ofReplicas = [
-  "a writer's repeat is answered as it was, a gap and an older epoch are refused",
-  "verify finds nothing, compact and a restart change no logical hash",
-];
+/** It asks what the node itself holds. */
+const ofReplicas = ["verify finds nothing, compact and a restart change no logical hash"];
 const rules = backendContract(elsewhereRig).filter(({ title }) => !ofReplicas.includes(title));
 testContract("backend at a node without a replica", rules);

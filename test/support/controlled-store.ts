@@ -169,16 +169,16 @@ export class ControlledStore implements Store {
     return this.inner.shardOf(topic, publisher);
   }
 
-  openWriter(name: string, publisher: string): Promise<number> {
-    return this.inner.openWriter(name, publisher);
+  openWriter(name: string, publisher: string, topic?: string): Promise<number> {
+    return this.inner.openWriter(name, publisher, topic);
   }
 
-  writerResult(stamp: WriterStamp, publisher: string): number | undefined {
-    return this.inner.writerResult(stamp, publisher);
+  hasAppended(stamp: WriterStamp, publisher: string): Promise<boolean> {
+    return this.inner.hasAppended(stamp, publisher);
   }
 
-  closeWriter(name: string, publisher: string): Promise<void> {
-    return this.inner.closeWriter(name, publisher);
+  closeWriter(name: string, publisher: string, topic?: string): Promise<void> {
+    return this.inner.closeWriter(name, publisher, topic);
   }
 
   /** The store takes writes again. */

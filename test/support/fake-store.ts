@@ -165,9 +165,9 @@ export class FakeStore implements Store {
     });
   }
 
-  writerResult(stamp: WriterStamp): number | undefined {
+  async hasAppended(stamp: WriterStamp): Promise<boolean> {
     const writer = this.data.writers.get(stamp.name);
-    return writer?.epoch === stamp.epoch ? writer.results.get(stamp.sequence) : undefined;
+    return writer?.epoch === stamp.epoch && writer.results.has(stamp.sequence);
   }
 
   closeWriter(name: string): Promise<void> {

@@ -15,15 +15,9 @@ import {
   type SessionSettings,
   sessionSettingsDefault,
   type Will,
+  type WillMark,
 } from "../../src/session/index.ts";
-import type {
-  MapEntry,
-  MapGuard,
-  MapShard,
-  MapWrite,
-  Store,
-  WriterStamp,
-} from "../../src/store/index.ts";
+import type { MapEntry, MapGuard, MapShard, MapWrite, Store } from "../../src/store/index.ts";
 import { FakeRows } from "./fake-rows.ts";
 import {
   createFakeData,
@@ -148,7 +142,7 @@ export class SessionNode implements SessionNodes {
       },
       live: fanOut,
       wills: {
-        publishWill: (will, id, user, stamp) => this.#publishWill(isNow, will, id, user, stamp),
+        publishWill: (will, id, user, mark) => this.#publishWill(isNow, will, id, user, mark),
       },
       nodes: this.#port(),
       createAcross: (of) => new Across(of),
@@ -393,8 +387,10 @@ export class SessionNode implements SessionNodes {
     will: Will,
     clientId: string,
     _user: string | undefined,
-    stamp: WriterStamp | undefined,
+    mark: WillMark | undefined,
   ): Promise<void> {
+    if (await mark?.hasGoneOut()) return;
+    const stamp = await mark?.stampFor(will.topic);
     if (!isNow()) return new Promise(() => undefined);
     const line = `${clientId} ${will.topic} ${will.frame.toString()}`;
     if (stamp === undefined) {

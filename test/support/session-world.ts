@@ -24,6 +24,7 @@ import {
   type Subscription,
   sessionSettingsDefault,
   type Will,
+  type WillMark,
   type WillPublisher,
 } from "../../src/session/index.ts";
 import type { AppendOutcome, Store, Ttv, WriterStamp } from "../../src/store/index.ts";
@@ -224,11 +225,12 @@ export class World implements WillPublisher {
     will: Will,
     clientId: string,
     user: string | undefined,
-    writer: WriterStamp | undefined,
+    mark: WillMark | undefined,
   ): Promise<void> {
+    if (await mark?.hasGoneOut()) return;
+    const writer = await mark?.stampFor(will.topic);
     await this.holdWills;
     if (this.failWills !== undefined) throw this.failWills;
-    if (writer !== undefined && this.anyStore.writerResult(writer, clientId) !== undefined) return;
     this.wills.push(`${clientId} ${will.topic} ${will.frame.toString()}${user ? ` ${user}` : ""}`);
     await this.publishLater(clientId, will.topic, will.frame.toString(), {
       qos: will.qos,

@@ -137,7 +137,7 @@ describe("a store that is used without types", () => {
     const reader = new Reader(store, ["t/0", "t/1"], new Map());
     await m.clock.runUntil(() => reader.subscriber.atTail);
     expect(reader.values).toEqual(texts.slice(0, 2));
-    expect(store.writerResult({ ...writer, sequence: 1 }, "p")).toBeGreaterThan(0);
+    expect(await store.hasAppended({ ...writer, sequence: 1 }, "p")).toBe(true);
   });
 
   test("refuses a key that would come back as another", async () => {
