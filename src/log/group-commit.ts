@@ -249,7 +249,10 @@ export class GroupCommit {
     this.#phase = "waiting";
     if (delayMs <= 0 || this.#isGroupFull()) {
       this.#isStartSoon = true;
-      this.#components.clock.soon(() => this.#start());
+      this.#components.clock.soon(() => {
+        // Behind an early start a whole flush may have come first, and the next wait for its timer.
+        if (this.#isStartSoon) this.#start();
+      });
     } else {
       this.#cancelStart = this.#components.clock.schedule(delayMs, () => {
         this.#cancelStart = undefined;
@@ -260,6 +263,7 @@ export class GroupCommit {
 
   #start(): void {
     if (this.#phase !== "waiting") return;
+    assert(this.#cancelStart === undefined, "a flush begins while its timer is set");
     this.#isStartSoon = false;
     this.#awaitedBytes = 0;
     if (this.#queue.length === 0 && !this.#proofWanted) {

@@ -1,6 +1,6 @@
 // Flushes that wait for the writers which the last one has answered: only where that pays.
 
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { defaultLogSettings, type LogSettings } from "../../../src/log/index.ts";
 import { appendOne, LogHarness, makeRecord } from "../../support/log-harness.ts";
 
@@ -156,4 +156,22 @@ test("a log that is closed while it waits writes what is queued", async () => {
   await harness.close(log);
   await last;
   expect((await harness.read(await harness.open(), 1)).at(-1)?.payload).toHaveLength(7);
+});
+
+test("the end of a turn that comes behind a whole flush does not begin two at one place", async () => {
+  const { harness, log, append } = await openWaitingLog();
+  const { clock } = harness;
+  const { gathers, records } = log.counters;
+  // Clients connect, so the turn polls on; this flush is large enough not to wait for its end.
+  const soon = vi.spyOn(clock, "soon").mockImplementationOnce(() => undefined);
+  await clock.complete(append(260 * 1024));
+  expect(log.counters.gathers).toBe(gathers + 1);
+  const small = append(7);
+  soon.mock.calls[0]?.[0]();
+  await clock.complete(Promise.all([small, append(1024 * 1024), append(8)]));
+  await harness.close(log);
+  const reopened = await harness.open();
+  expect(reopened.damage).toEqual([]);
+  const found = await harness.read(reopened, 1, records + 1);
+  expect(found.map(({ payload }) => payload.length)).toEqual([260 * 1024, 7, 1024 * 1024, 8]);
 });
