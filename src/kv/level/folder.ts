@@ -140,6 +140,7 @@ export type OpenLog = {
   readonly file: DiskFile;
 };
 
+/** The oldest first. */
 export async function openLogs(disk: Disk, folder: string): Promise<OpenLog[]> {
   const logs: OpenLog[] = [];
   try {
@@ -149,7 +150,8 @@ export async function openLogs(disk: Disk, folder: string): Promise<OpenLog[]> {
       if (file === undefined) continue;
       logs.push({ number: Number.parseInt(name, 10), sizeBytes: await file.sizeBytes(), file });
     }
-    return logs;
+    // By their names 1000000 would stand before 999999.
+    return logs.sort((a, b) => a.number - b.number);
   } catch (error) {
     await closeLogs(logs);
     throw error;

@@ -17,6 +17,7 @@ import {
 } from "../../../src/base/index.ts";
 import { kvContract } from "../../../src/contracts/index.ts";
 import { batchGate, createClassicDriver, createGate, type Gate } from "../../../src/kv/index.ts";
+import { decodeProof } from "../../../src/kv/level/check.ts";
 import { readLevelLog } from "../../../src/kv/level/log-file.ts";
 import { testContract } from "../../support/contract-tests.ts";
 
@@ -108,6 +109,16 @@ test("a log file that vanished since it was listed is no error", async () => {
     await kv.batch().put(Buffer.from("a"), Buffer.from("1")).write();
     await kv.sync();
     await kv.close();
+  });
+});
+
+test("a proof names its oldest write log first, also where the next has a digit more", async () => {
+  await inFolder(async (path) => {
+    const kv = await createClassicDriver({ disk: nodeDisk }).open(path);
+    for (const name of ["999999.log", "1000000.log"]) fs.writeFileSync(join(path, name), "");
+    const numbers = decodeProof(await kv.sync())?.logs.map(([number]) => number);
+    await kv.close();
+    expect(numbers?.slice(1)).toEqual([999_999, 1_000_000]);
   });
 });
 
