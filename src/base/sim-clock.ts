@@ -16,6 +16,9 @@ const defaultWallUs = 1_767_225_600_000_000;
 const seededStepsPerTurn = 32;
 /** No limit of virtual time ends tasks that plan each other for the same moment. Seconds of CPU. */
 const stepsAtOnceMax = 10_000_000;
+const longTurnsOneIn = 16;
+/** As long as a real turn polls on while clients connect. */
+const longTurnMsMax = 25;
 
 export class SimClock implements Clock {
   #nowMs = 0;
@@ -27,6 +30,8 @@ export class SimClock implements Clock {
   /** The next step of each run that is under way, and the immediates that are there to take one. */
   readonly #steps: Array<() => void> = [];
   #immediateCount = 0;
+  #turnRandom: Random | undefined;
+  #turnEndMs = Number.NEGATIVE_INFINITY;
 
   /** With `random`, tasks due at the same moment run in an order drawn from it. */
   constructor(options: { wallUs?: number; random?: Random } = {}) {
@@ -53,7 +58,18 @@ export class SimClock implements Clock {
   }
 
   soon(task: () => void, owner?: SimProcessClock): void {
-    this.#tasks.add({ dueMs: this.#nowMs, order: this.#order++, run: task, owner, index: 0 });
+    if (this.#turnEndMs < this.#nowMs) this.#turnEndMs = this.#nowMs + this.#drawTurnMs();
+    this.#tasks.add({ dueMs: this.#turnEndMs, order: this.#order++, run: task, owner, index: 0 });
+  }
+
+  /** From now on some turns take time: timers and IO come before what `soon` has planned. */
+  lengthenTurns(random: Random): void {
+    this.#turnRandom = random;
+  }
+
+  #drawTurnMs(): number {
+    const random = this.#turnRandom;
+    return random?.below(longTurnsOneIn) === 0 ? random.below(10 * longTurnMsMax) / 10 : 0;
   }
 
   /** The clock of one simulated process: what it has planned dies with it. */

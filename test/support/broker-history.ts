@@ -46,6 +46,7 @@ const longFullMs = 16_000;
 
 export type HistoryShape = {
   readonly gather: (crowd: Crowd) => CrowdMembers;
+  readonly hasLongTurns?: boolean;
   /** Of messages, and of state. */
   readonly shards: number;
   /** Messages that one operation publishes. */
@@ -78,6 +79,7 @@ export class BrokerHistory {
     this.machine = new BrokerMachine(`machine ${seed}`, {
       settings: smallSettingsOf(shape.shards),
     });
+    if (shape.hasLongTurns) this.machine.clock.lengthenTurns(this.#random.split("turns"));
     this.oracle = new SubscriptionOracle((text) => this.#fault(text));
     const { publishers, subscribers } = shape.gather(this.#createCrowd());
     this.#publishers = publishers;

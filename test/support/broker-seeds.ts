@@ -18,6 +18,7 @@ const whole: HistoryShape = { gather: createWholeCrowd, shards: 2, burstMax: 4, 
 const small: HistoryShape = { gather: drawSmallCrowd, shards: 1, burstMax: 1, lives: 2 };
 /** Every so many seeds one is whole, the others small. */
 const wholeEvery = isLong ? 1 : 11;
+const longTurnsEvery = 3;
 /** Every so many seeds one runs twice. */
 const twiceEvery = 50;
 /** Fewer seeds need not have met everything. */
@@ -44,7 +45,8 @@ export async function runSeeds(share: number): Promise<HistoryCounts> {
 }
 
 async function runSeed(seed: number): Promise<BrokerHistory> {
-  const history = new BrokerHistory(seed, seed % wholeEvery === 0 ? whole : small);
+  const shape = seed % wholeEvery === 0 ? whole : small;
+  const history = new BrokerHistory(seed, { ...shape, hasLongTurns: seed % longTurnsEvery === 0 });
   try {
     await history.run(operations);
   } catch (error) {

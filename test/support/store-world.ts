@@ -119,6 +119,8 @@ export class StoreWorld {
     const store = settingsOf(this.features);
     this.machine = new StoreMachine({ seed, segmentBytes: 32 * 1024, tornChance: 1 / 2, store });
     this.#random = this.machine.random.split("world");
+    const turns = this.machine.random.split("turns");
+    if (turns.chance(1 / 3)) this.machine.clock.lengthenTurns(turns);
     this.machine.onPhase = (name) => this.#phase(name);
     const fault = (message: string): void => void this.#faults.push(message);
     const { machine, features } = this;
