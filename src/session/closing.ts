@@ -8,7 +8,7 @@ import type { MapWrite } from "../store/index.ts";
 import type { DetachCause, Will } from "./api.ts";
 import type { SessionContext } from "./context.ts";
 import { deadlines } from "./core/deadline.ts";
-import { encodeClaim, encodeClosed, encodeDue } from "./core/records.ts";
+import { type ClosedRecord, encodeClaim, encodeClosed, encodeDue } from "./core/records.ts";
 import type { DurableSession } from "./durable.ts";
 import { interestOf } from "./groups/interest.ts";
 import type { BuiltWrites, StateOperation } from "./state-writer.ts";
@@ -134,8 +134,9 @@ export class Closing {
       await this.remove(stored, true);
       return;
     }
-    const closedUs = stored.closed?.closedUs ?? lostUs ?? timeline.startedUs;
-    const expiryS = stored.closed?.expiryS ?? stored.claim.expiryS;
+    const { closed } = stored;
+    const closedUs = closed ? this.#closedUs(stored, closed) : (lostUs ?? timeline.startedUs);
+    const expiryS = closed?.expiryS ?? stored.claim.expiryS;
     const due = deadlines(closedUs, expiryS, stored.will?.delayS);
     if (timeline.hasPassed(due.expireUs)) {
       context.counters.sessionsExpired++;
@@ -177,8 +178,17 @@ export class Closing {
     const { closed, claim, will } = stored;
     if (claim.removing) return true;
     if (closed === undefined) return false;
-    const { expireUs } = deadlines(closed.closedUs, closed.expiryS, will?.delayS);
+    const { expireUs } = deadlines(this.#closedUs(stored, closed), closed.expiryS, will?.delayS);
     return this.#options.timeline.hasPassed(expireUs);
+  }
+
+  /** By the timeline. At a node by itself the record may be by a wall clock that is ahead of it. */
+  #closedUs({ claim, will }: StoredSession, { closedUs, expiryS, dueUs }: ClosedRecord): number {
+    const { context, timeline } = this.#options;
+    if (context.owner !== undefined) return closedUs;
+    if (claim.bootUs !== timeline.startedUs) return Math.min(closedUs, timeline.startedUs);
+    // Its deadline was set by this timeline.
+    return dueUs === 0 ? closedUs : dueUs - deadlines(0, expiryS, will?.delayS).nextUs;
   }
 
   /**
@@ -186,7 +196,8 @@ export class Closing {
    * sends it to another node settles it in a while.
    */
   async closeForNow(session: DurableSession): Promise<void> {
-    const closedUs = this.#options.timeline.nowUs();
+    const { timeline } = this.#options;
+    const closedUs = timeline.forNextStartUs(timeline.nowUs());
     const value = encodeClosed({ closedUs, expiryS: session.expiryS, dueUs: 0 });
     await this.#commitWith(session, () => [{ key: session.keys.closed, value }]);
   }
@@ -198,11 +209,12 @@ export class Closing {
   ): Promise<void> {
     const { timeline, wills, armed, context } = this.#options;
     const { clientId, user, keys } = session;
-    const closedUs = timeline.nowUs();
+    const nowUs = timeline.nowUs();
+    const closedUs = timeline.forNextStartUs(nowUs);
     const isDueNow = will !== undefined && will.delayS === 0;
     const fire = isDueNow ? wills.mark(session, session.epoch, will) : undefined;
     const waits = will !== undefined && !isDueNow;
-    const { nextUs } = deadlines(closedUs, expiryS, waits ? will.delayS : undefined);
+    const { nextUs } = deadlines(nowUs, expiryS, waits ? will.delayS : undefined);
     const { incarnation } = session.claim;
     // Without an owner, as a leader closes it: who resumes it leaves fences.
     const disowned = context.retained.owned.isInDoubt(clientId)
@@ -232,7 +244,7 @@ export class Closing {
     close: { closedUs: number; expiryS: number },
     dueWill: Will | undefined,
   ): Promise<void> {
-    const { wills, armed, context } = this.#options;
+    const { timeline, wills, armed, context } = this.#options;
     const { keys, claim, epoch, incarnation, cursor, dropped } = stored;
     const state = { cursor, inFlight: stored.inFlight.length, dropped };
     const { clientId, user } = claim;
@@ -255,8 +267,9 @@ export class Closing {
       const value = encodeClaim({ ...claim, incarnation, owner: undefined });
       writes.push({ key: keys.claim, value });
     }
+    const { expiryS } = close;
+    const closedUs = stored.closed?.closedUs ?? timeline.forNextStartUs(close.closedUs);
     // Last, as in a claim: what it is guarded by.
-    const { closedUs, expiryS } = close;
     writes.push({ key: keys.closed, value: encodeClosed({ closedUs, expiryS, dueUs: nextUs }) });
     await this.#writer(clientId).write(() => ({ writes, guards: guardsOf(stored) }));
     context.table.closed(clientId, state);

@@ -1,5 +1,6 @@
 // The clock of wills and session expiries: absolute, so that it goes on over a restart, and
-// monotonic while the broker runs, so that a step of the wall clock ends no session.
+// monotonic while the broker runs, so that a step of the wall clock ends no session. The next
+// start goes by the wall clock again: see `forNextStartUs`.
 //
 // On a cluster other nodes judge by the times that this one has written, whenever they were started.
 // There it follows the steps of their agreed clock, a large one with the grace of a start
@@ -43,6 +44,16 @@ export class Timeline {
     this.#setMs = nowMs;
     this.#setUs = wallUs;
     return wallUs;
+  }
+
+  /**
+   * A time of this clock as it is to be stored. Behind a step forward, or a sleep of the machine,
+   * the next start would take it for so much longer ago. A step back only lets it look later.
+   */
+  forNextStartUs(timeUs: number): number {
+    if (this.#isShared) return timeUs;
+    const behindUs = this.#clock.wallUs() - this.nowUs();
+    return behindUs > offUsMax ? timeUs + behindUs : timeUs;
   }
 
   /** The start, or the last large step that `nowUs` has followed. */

@@ -118,6 +118,101 @@ describe("expiry", () => {
   });
 });
 
+describe("a step of the wall clock, and a restart", () => {
+  const monthUs = 30 * 86_400_000_000;
+
+  test.each([
+    ["gone", "crash"],
+    ["gone", "restart"],
+    ["connected", "restart"],
+  ] as const)("forward: a client %s at a %s keeps its session for its expiry", async (how, end) => {
+    const world = await World.start();
+    world.clock.stepWall(monthUs);
+    const s = await world.client("s").connect({ expiryS: 100 });
+    const t = await world.client("t").connect({ expiryS: 100 });
+    await s.subscribe("a");
+    if (how === "gone") for (const client of [s, t]) await client.drop();
+    await world.publish("p", "a", "kept");
+    s.take();
+    await world[end]();
+    await world.advance(95_000);
+    await s.connect();
+    await world.advance(10);
+    expect(s.take().join()).toMatch(/a kept$/);
+    expect(world.sessions.counts().durable).toBe(2);
+    await world.advance(10_000);
+    expect(world.sessions.counts().durable).toBe(1);
+  });
+
+  test("forward: who left behind it has will and end by elapsed time without one", async () => {
+    const world = await World.start();
+    world.clock.stepWall(monthUs);
+    const delayed = will("w", "bye", { delayS: 20 });
+    await (await world.client("s").connect({ expiryS: 100, will: delayed })).drop();
+    await world.advance(19_000);
+    expect(world.wills).toEqual([]);
+    await world.advance(2000);
+    expect(world.wills).toEqual(["s w bye"]);
+    await world.advance(78_000);
+    expect(world.sessions.counts().durable).toBe(1);
+    await world.advance(2000);
+    expect(world.sessions.counts().durable).toBe(0);
+  });
+
+  test("forward: a session outlives it behind its will too", async () => {
+    const world = await World.start();
+    world.clock.stepWall(monthUs);
+    const delayed = will("w", "bye", { delayS: 20 });
+    await (await world.client("s").connect({ expiryS: 100, will: delayed })).drop();
+    await world.advance(21_000);
+    await world.crash();
+    await world.advance(78_000);
+    expect(world.sessions.counts().durable).toBe(1);
+    await world.advance(2000);
+    expect(world.sessions.counts().durable).toBe(0);
+  });
+
+  test("forward within the grace: who was cut off by the crash before outlives it", async () => {
+    const world = await World.start();
+    await world.client("s").connect({ expiryS: 100 });
+    await world.crash();
+    world.clock.stepWall(monthUs);
+    await world.advance(40_000);
+    await world.restart();
+    await world.advance(55_000);
+    expect(world.sessions.counts().durable).toBe(1);
+    await world.advance(10_000);
+    expect(world.sessions.counts().durable).toBe(0);
+  });
+
+  test("back: the will of a client cut off by the stop comes behind the grace", async () => {
+    const world = await World.start();
+    await world.client("s").connect({ expiryS: 100, will: will("w", "bye") });
+    world.clock.stepWall(-monthUs);
+    await world.restart();
+    await world.advance(29_000);
+    expect(world.wills).toEqual([]);
+    await world.advance(2000);
+    expect(world.wills).toEqual(["s w bye"]);
+    await world.advance(70_000);
+    expect(world.sessions.counts().durable).toBe(0);
+  });
+
+  test("back for one start alone: the next one ends no session early", async () => {
+    const world = await World.start();
+    await world.client("s").connect({ expiryS: 100 });
+    world.clock.stepWall(-monthUs);
+    await world.restart();
+    await world.advance(40_000);
+    world.clock.stepWall(monthUs);
+    await world.restart();
+    await world.advance(55_000);
+    expect(world.sessions.counts().durable).toBe(1);
+    await world.advance(10_000);
+    expect(world.sessions.counts().durable).toBe(0);
+  });
+});
+
 describe("timers", () => {
   /** Sessions named `stuck-*` cannot be removed. */
   function refuseStuck(world: World): void {
