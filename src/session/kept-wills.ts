@@ -168,11 +168,12 @@ export class KeptWills {
       return;
     }
     const isUrgent = fate === "publish" && context.owner === undefined && this.#isDiskFull();
-    if (isUrgent && !this.#needsRoom(own.will)) {
-      // A mark would wait for room, and no other node is there to find the row.
+    // A mark would wait for room, and no other node is there to find the row. That stays until the
+    // will is out: a hook may make it one that needs room.
+    if (isUrgent && !this.#needsRoom(own.will) && (await wills.tryUnmarked(session, own.will))) {
       own.fate = "cancel";
       void this.#remove(own); // never rejects
-      return wills.publishUnstored(session);
+      return;
     }
     const ending = { own, removing: this.#remove(own), isFinished: false };
     if (await this.#inTime(ending.removing)) return this.#finish(ending);
@@ -216,7 +217,7 @@ export class KeptWills {
     return this.#parts.context.store.refusal?.code === "STORE_DISK_FULL";
   }
 
-  /** It reaches nobody unless it is stored, and without its row it would be given up. */
+  /** It reaches nobody unless it is stored, as far as is known before hooks are asked. */
   #needsRoom({ topic, qos, retain }: Will): boolean {
     const { store, settings } = this.#parts.context;
     return retain || ((qos > 0 || settings.storeQos0) && store.interest.wants(topic));

@@ -189,6 +189,29 @@ export class WillFirer {
     return this.publish({ key: undefined, record, attempts: 0 });
   }
 
+  /**
+   * One attempt without a mark, for who has a row to fall back on. False: it is still owed.
+   * REQUIRES: the client's turn. Never rejects.
+   */
+  async tryUnmarked(client: Pick<FireRecord, "clientId" | "user">, will: Will): Promise<boolean> {
+    const { wills, counters } = this.#context;
+    const { clientId, user } = client;
+    const record = { clientId, user, will, writerEpoch: 0 };
+    const marked = { key: undefined, record, attempts: 1 };
+    if (this.#isBehind(marked)) return false;
+    try {
+      await wills.publishWill(will, clientId, user, undefined);
+      counters.willsPublished++;
+    } catch (error) {
+      if (!isFinal(error, marked)) {
+        counters.willsFailed++;
+        return false;
+      }
+      this.#drop(clientId, error);
+    }
+    return true;
+  }
+
   /** A will of this client that no row tells of is still to go out. */
   hasUnstored(clientId: string): boolean {
     return this.#unstored.has(clientId);

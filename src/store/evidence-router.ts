@@ -6,7 +6,8 @@
 // release goes the other way round: `messages` is the last to forget. What was stored before its
 // topic was routed elsewhere is not routed, and a repeat of it stores nothing. A repeat of what was
 // routed goes to the database that has it, wherever its topic leads by then; where none has it, it is
-// stored as a new one. So before a database goes, its evidence becomes that of `messages`.
+// stored as a new one, and its id is not listed as taken. So before a database goes, its evidence
+// becomes that of `messages`.
 
 import { assertPresent, type CodedError, isCodedError, SlimMap } from "../base/index.ts";
 import type { AppendDone, AppendRequest, AppendRun, EvidenceFace, PublisherClaim } from "./api.ts";
@@ -58,7 +59,11 @@ export class EvidenceRouter implements EvidenceFace {
   }
 
   list(publisher: string, claim: PublisherClaim): number[] {
-    return this.#parts.home(publisher).listEvidence(publisher, claim);
+    const home = this.#parts.home(publisher);
+    return home.listEvidence(publisher, claim).filter((packetId) => {
+      const item = itemAt(publisher, claim, packetId);
+      return !home.isRouted(item) || this.#parts.others(publisher).some((log) => log.isTaken(item));
+    });
   }
 
   close(publisher: string, claim: PublisherClaim): void {
@@ -177,9 +182,9 @@ export class EvidenceRouter implements EvidenceFace {
    * goes to the database that has it, and is new where none has.
    */
   appendHome(request: AppendRequest, done: AppendDone): void {
-    const { publisher, evidence, keep } = request;
+    const { publisher, evidence } = request;
     const home = this.#parts.home(publisher);
-    if (!keep || evidence === undefined || !home.isRouted(itemOf(publisher, evidence))) {
+    if (evidence === undefined || !home.isRouted(itemOf(publisher, evidence))) {
       if (this.#holdsBack(publisher)) this.#appendLast(home, request, done);
       else home.append(request, done);
       return;

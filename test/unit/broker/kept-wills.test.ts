@@ -143,6 +143,23 @@ test.each([
   expect(await rows(world)).toEqual([]);
 });
 
+test.each([
+  ["retains", { retain: true }],
+  ["moves to a durable session", { topic: "kept/state" }],
+])("so does one that a hook %s", async (_, change) => {
+  const world = await BrokerWorld.start({ hooks: [{ authorizePublish: () => change }] });
+  (await world.connect("keeper", { properties: { sessionExpiryS: 3600 } })).subscribe("kept/#");
+  const watcher = await watch(world);
+  const plug = await world.connect("plug", { will: { ...will, qos: 1 } });
+  const recover = refuseWrites(world, "plug");
+  plug.drop();
+  await world.advance(120_000);
+  recover();
+  await world.advance(10_000);
+  expect(watcher.take().slice(1)).toEqual([expect.stringContaining("state off")]);
+  expect(await rows(world)).toEqual([]);
+});
+
 test("a will that has waited for room comes before a client that is back behind the room", async () => {
   const world = await BrokerWorld.start();
   const watcher = await watch(world);
