@@ -83,7 +83,7 @@ export const sessionErrors = defineErrors({
   },
   retainedTopicTooLong: {
     code: "SESSION_RETAINED_TOPIC_TOO_LONG",
-    kind: "limit",
+    kind: "invalid",
     message: "a retained topic has at most {max} bytes, this one has {size}",
     help: "Shorten the topic, or publish it without RETAIN.",
   },

@@ -185,6 +185,17 @@ test("a will that a used quota holds back is kept, over a crash too", async () =
   expect(await heard(world)).toEqual(["publish state off q1 #1"]);
 });
 
+test.each([0, 3600])(
+  "a will whose topic is too long to be retained is dropped, not tried for ever (expiry %i)",
+  async (sessionExpiryS) => {
+    const world = await BrokerWorld.start();
+    const long = { ...mortal.will, topic: "t".repeat(65_400), retain: true };
+    (await world.connect("plug", { will: long, properties: { sessionExpiryS } })).drop();
+    expect(await heard(world)).toEqual([]);
+    expect(world.events("session.will_dropped")).toHaveLength(1);
+  },
+);
+
 test("a mark that waits for room behind the grace does not keep its client out", async () => {
   const world = await BrokerWorld.start();
   await world.connect("plug", mortal);
