@@ -4,6 +4,9 @@
 // Calls that the queue does not take yet, or that pass the portion of a turn, wait in a line: so a loop
 // of them gives the event loop its turns. A client that is too fast is not read; a program that is
 // cannot be stopped, so it is refused (docs/decisions/189-calls-that-are-not-awaited.md).
+//
+// Nothing is published within a call: it may come from a hook, a logger or a channel's subscriber, in
+// the middle of a delivery.
 
 import { type CodedError, fail, Queue, settlesWithin } from "../base/index.ts";
 import type { AckToken } from "../mqtt/index.ts";
@@ -34,6 +37,8 @@ type Call = {
 /** What a call holds beside its frame: promise, callbacks, message, and its share of a pool. */
 const callBytes = 1024;
 
+const settled = Promise.resolve();
+
 const bytesOf = ({ message }: WholeMessage): number => callBytes + message.frame.length;
 
 export class ProgramPublisher implements PublishOwner {
@@ -55,6 +60,7 @@ export class ProgramPublisher implements PublishOwner {
   /** Small calls that this turn may still give to the queue: like a read, a portion goes in whole. */
   #portion = turnMessagesMax;
   #isTurnPlanned = false;
+  #isFeedPlanned = false;
   /** Of a call that has waited in vain: while it would still be refused, no other waits. */
   #inVain: Call["refusalNow"];
   #whenIdle: (() => void) | undefined;
@@ -81,7 +87,9 @@ export class ProgramPublisher implements PublishOwner {
       }
       this.#heldBytes += bytesOf(whole);
       this.#line.push({ whole, resolve, reject });
-      this.#feed();
+      if (this.#isFeedPlanned) return;
+      this.#isFeedPlanned = true;
+      void settled.then(this.#feedPlanned);
     });
   }
 
@@ -127,6 +135,11 @@ export class ProgramPublisher implements PublishOwner {
   blockedChanged(): void {
     this.#planTurn();
   }
+
+  readonly #feedPlanned = (): void => {
+    this.#isFeedPlanned = false;
+    this.#feed();
+  };
 
   #feed(): void {
     const { path } = this.#parts;
