@@ -42,6 +42,11 @@ export function decodeLtsRow(key: Uint8Array, value: Uint8Array): LtsRecord {
   });
 }
 
+/** At least what an edge takes in a list: kind, two numbers, a length, and its word in UTF-8. */
+export function edgeBytesMax(word: string): number {
+  return 12 + 3 * word.length;
+}
+
 export function writeLtsRecords(writer: ByteWriter, records: readonly LtsRecord[]): void {
   writer.u8(version).varint(records.length);
   for (const record of records) {

@@ -2,11 +2,12 @@
 // generation before it learned, or from the rows of its slab.
 //
 // What it begins with is data as well: the caller puts `records()` of a new trie into the entry
-// that starts the generation, and replicas load those.
+// that starts the generation, and replicas load those. One without such an entry begins blank.
 
 import { isCodedError } from "../../base/index.ts";
 import { storeErrors } from "../errors.ts";
 import { Lts, type LtsSettings } from "./lts.ts";
+import { edgeBytesMax } from "./lts-codec.ts";
 import {
   dollarCatchAll,
   dollarRoot,
@@ -20,14 +21,13 @@ import { catchAllStructure, type Structure } from "./structure.ts";
 
 /** Share of the byte limit that a generation may inherit; the rest is room to learn. */
 const inheritedShare = 1 / 16;
+/** Of its records. With one more path they are an entry, and the least log takes 1 MiB. */
+const inheritedEntryBytesMax = 768 * 1024;
 
 /** A trie that knows the declared patterns. */
 export function createLts(settings: LtsSettings): Lts {
   const lts = new Lts(settings);
-  for (const pattern of settings.patterns) {
-    const words = pattern.words;
-    lts.addPath(words.at(-1) === "#" ? words.slice(0, -1) : words);
-  }
+  lts.addPatterns();
   return lts;
 }
 
@@ -39,10 +39,14 @@ export function createLts(settings: LtsSettings): Lts {
 export function inheritLts(settings: LtsSettings, previous: Lts): Lts {
   const lts = createLts(settings);
   const bytesMax = Math.max(lts.sizeBytes, settings.bytesMax * inheritedShare);
+  let entryBytes = 0;
   for (const root of previous.roots) {
     for (const path of pathsOf(branchOf(root, false))) {
-      if (lts.sizeBytes >= bytesMax) return lts;
+      if (lts.sizeBytes >= bytesMax || entryBytes >= inheritedEntryBytesMax) return lts;
+      const { edgeCount } = lts;
       lts.addPath(path);
+      const added = path.slice(path.length - (lts.edgeCount - edgeCount));
+      for (const word of added) entryBytes += edgeBytesMax(word);
     }
   }
   return lts;

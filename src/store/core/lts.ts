@@ -6,7 +6,8 @@
 // the catch-all stream of its root, and under that root nothing is learned in this generation after.
 // Invariants: a topic never changes its stream within a generation; what was learned is data
 // (`LtsRecord`), travels in the entry of the TTV that needed it, and is undone with an entry that
-// was never committed. Only the leader learns; replicas and replay apply.
+// was never committed. Only the leader learns; replicas and replay apply. A blank trie learns the
+// declared patterns with its first topic: who applies the entry may have been told of others.
 
 import { assert, assertPresent } from "../../base/index.ts";
 import {
@@ -21,6 +22,7 @@ import { learnPath, pathBytes, type Thresholds } from "./lts-learn.ts";
 import {
   dollarCatchAll,
   dollarRoot,
+  firstNode,
   type LtsNode,
   type LtsRecord,
   LtsTrie,
@@ -134,6 +136,12 @@ export class Lts {
   place(topic: string, learned: LtsRecord[]): Place {
     const known = this.lookup(topic);
     if (known !== undefined) return known;
+    if (this.#isBlank()) {
+      for (const record of this.addPatterns()) {
+        this.#pending.push(record);
+        learned.push(record);
+      }
+    }
     const words = splitTopic(topic);
     const node = this.#learn(words, isDollarTopic(topic), learned);
     return this.#placeAt(node, words, topic);
@@ -244,6 +252,23 @@ export class Lts {
     return [...this.#trie.records()];
   }
 
+  /** Adds the declared patterns, and returns their records. REQUIRES: it knows nothing yet. */
+  addPatterns(): LtsRecord[] {
+    for (const { words } of this.#settings.patterns) {
+      this.addPath(words.at(-1) === "#" ? words.slice(0, -1) : words);
+    }
+    return this.records();
+  }
+
+  /**
+   * A former release began a trie with the patterns, and no entry said so. Adds and returns them
+   * where the first record of a trie builds on nodes that none has brought.
+   */
+  addImplied({ kind, node }: LtsRecord): LtsRecord[] {
+    const isBuiltOn = kind === "edge" ? node > firstNode : node >= firstNode;
+    return isBuiltOn && this.#isBlank() ? this.addPatterns() : [];
+  }
+
   /** Adds the edges of a path without a stream. For patterns and inheritance, before any topic. */
   addPath(words: readonly string[]): void {
     assert(this.streamCount === 0, "paths are declared before the first topic");
@@ -263,6 +288,10 @@ export class Lts {
   /** Root nodes, for those who walk the trie without changing it. */
   get roots(): readonly LtsNode[] {
     return [this.#root(false), this.#root(true)];
+  }
+
+  #isBlank(): boolean {
+    return this.edgeCount === 0 && this.streamCount === 0;
   }
 
   #learn(words: readonly string[], dollar: boolean, learned: LtsRecord[]): LtsNode {

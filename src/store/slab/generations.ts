@@ -13,7 +13,7 @@ import type { KvBatch } from "../../kv/index.ts";
 import type { TtvRef } from "../api.ts";
 import { type Generation, type GenerationTable, totalOf } from "../core/generations.ts";
 import type { Lts } from "../core/lts.ts";
-import { createLts, inheritLts, loadLts } from "../core/lts-start.ts";
+import { inheritLts, loadLts } from "../core/lts-start.ts";
 import type { LtsRecord } from "../core/lts-trie.ts";
 import type { MissingReason, MissingSpan } from "../core/missing.ts";
 import { isDamage } from "../damage-codes.ts";
@@ -464,11 +464,9 @@ export class Generations {
     const next = this.#table.nextNumber;
     const stores = await this.#create({ number: next, pack: 0 });
     const { number } = this.#table.rotate(fromUs, layoutName);
-    const lts = createLts(this.#parts.lts());
+    const lts = loadLts(this.#parts.lts(), []);
     const span = { ...freshSpan, generation: number, fromUs, writtenUs: fromUs - 1 };
-    const slab = this.#makeSlab(stores, lts, span);
-    slab.remember(lts.records(), fromUs);
-    this.#adopt(slab);
+    this.#adopt(this.#makeSlab(stores, lts, span));
   }
 
   #create(name: SlabName): Promise<SlabStores> {

@@ -185,7 +185,8 @@ export class LogSlab implements SlabSource {
 
   /** Records that an applied entry brought; they are on disk with the next write at the latest. */
   learn(records: readonly LtsRecord[], timeUs: number): void {
-    if (records.length === 0) return;
+    if (records[0] === undefined) return;
+    this.remember(this.lts.addImplied(records[0]), timeUs);
     this.lts.apply(records);
     this.remember(records, timeUs);
   }

@@ -436,3 +436,16 @@ describe("inheritance", () => {
     expect(inheritLts(ltsSettingsDefault, trie).edgeCount).toBe(0);
   });
 });
+
+test.each(["metrics/one", "orders"])(
+  "entries of a former release that begin with %s build on the patterns, unsaid",
+  (topic) => {
+    const settings = { ...ltsSettingsDefault, patterns: [parseTopicFilter("metrics/+")] };
+    const [former, replica] = [createLts(settings), loadLts(settings, [])];
+    const learned: LtsRecord[] = [];
+    former.place(topic, learned);
+    expect(replica.addImplied(learned[0]!)).toHaveLength(2);
+    replica.apply(learned);
+    expect(replica.records()).toEqual(former.records());
+  },
+);
