@@ -38,17 +38,13 @@ const recordSpareBytes = 1024 * 1024;
 /** A quarter of the least that `log.keep` takes. */
 const keptSegmentStepBytes = 256 * 1024;
 
-/**
- * Of a member. The log goes by whole segments: in one or two, nothing of it could be kept. It takes
- * the largest packet of any member, now or before: its own limit holds for its own clients.
- */
+/** Of a member. The log goes by whole segments: in one or two, nothing of it could be kept. */
 export function memberLogSettings(
   settings: Settings,
   space: DiskSpace,
   keepBytes: number,
 ): LogSettings {
-  const mqtt = { ...settings.mqtt, maxPacketSizeBytes: packetBytesHighest };
-  const log = logSettings({ ...settings, mqtt }, space);
+  const log = logSettings(settings, space);
   const share = Math.floor(keepBytes / 4 / keptSegmentStepBytes) * keptSegmentStepBytes;
   return { ...log, segmentBytes: Math.min(log.segmentBytes, share) };
 }
@@ -61,8 +57,9 @@ export function roomBytesOf(groups: Settings["groups"], { totalBytes }: DiskSpac
   );
 }
 
-export function logSettings({ log, mqtt, groups }: Settings, space: DiskSpace): LogSettings {
-  const recordBytesMax = mqtt.maxPacketSizeBytes + recordSpareBytes;
+export function logSettings({ log, groups }: Settings, space: DiskSpace): LogSettings {
+  // Not `mqtt.maxPacketSize`: what an earlier start or another member has let in is written too.
+  const recordBytesMax = packetBytesHighest + recordSpareBytes;
   return {
     ...defaultLogSettings,
     segmentBytes: segmentBytesOf(log.segmentBytes, roomBytesOf(groups, space)),

@@ -105,7 +105,7 @@ export const storeErrors = defineErrors({
     code: "STORE_ENTRY_TOO_LARGE",
     kind: "invalid",
     message: "an entry of {sizeBytes} bytes is above the limit of {limitBytes} bytes",
-    help: "Send smaller messages, or raise the log's record limit together with maxPacketSize.",
+    help: "Send smaller messages; with the store alone, the log's record limit can be raised.",
   },
   txConflict: {
     code: "STORE_TX_CONFLICT",

@@ -38,6 +38,7 @@ import { interestOf } from "../groups/interest.ts";
 import { sharedTopicFilter } from "../groups/member.ts";
 import { sessionKeys } from "../keys.ts";
 import { Lanes } from "../lanes.ts";
+import { listAll } from "../listing.ts";
 import type { BuiltWrites } from "../state-writer.ts";
 import {
   deleteKey,
@@ -132,12 +133,8 @@ export class Inspector implements SessionInspector {
   }
 
   async subscriptionsOf(clientId: string): Promise<readonly Subscription[]> {
-    const { store, settings } = this.#parts.context;
-    const prefix = sessionKeys(clientId).subPrefix;
-    // No session has more.
-    const entries = await store
-      .state(clientId)
-      .list(prefix, { countMax: settings.subscriptionsMax });
+    const { store } = this.#parts.context;
+    const entries = await listAll(store.state(clientId), sessionKeys(clientId).subPrefix);
     return entries.map(({ value }) => decodeSubscription(value).subscription);
   }
 
@@ -355,8 +352,7 @@ export class Inspector implements SessionInspector {
     const claim = decodeClaim(claimEntry.value);
     const closedEntry = await shard.get(keys.closed);
     const closed = closedEntry === undefined ? undefined : decodeClosed(closedEntry.value);
-    const countMax = this.#parts.context.settings.subscriptionsMax;
-    const subs = await shard.list(keys.subPrefix, { countMax });
+    const subs = await listAll(shard, keys.subPrefix);
     const { connected, state } = entry;
     const nowUs = clock.wallUs();
     const createdUs = claim.incarnation === 0 ? claimEntry.timeUs : claim.incarnation;
