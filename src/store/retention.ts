@@ -6,6 +6,7 @@
 // stays, and what is later than it stays with it.
 
 import { type Cancel, type Clock, type Logger, toError } from "../base/index.ts";
+import type { StoreTime } from "./commit-clock.ts";
 import { amountOfShard, type Generation, totalOf } from "./core/generations.ts";
 import { dropWaitMs, isRotationDue } from "./core/retention.ts";
 import type { PlacedLog } from "./far/placed-log.ts";
@@ -34,6 +35,7 @@ const lookIntervalMs = 1_000;
 
 export type RetentionParts = {
   readonly clock: Clock;
+  readonly time: StoreTime;
   readonly logger: Logger;
   readonly databases: () => readonly RetainedDatabase[];
   readonly counters: Record<keyof typeof retentionCounterHelp, number>;
@@ -84,11 +86,12 @@ export class RetentionKeeper {
 
   #look(log: LogShard, { retention, generationBytesMax }: RetainedDatabase): void {
     if (this.#isResting(log)) return;
-    const nowUs = this.#parts.clock.wallUs();
     const limits = { ageMs: retention.ageMs, bytesMax: generationBytesMax };
     const { currentRow } = log.generations;
     // A build that lays slabs out anew begins with a generation of its own.
-    const isDue = currentRow.layout !== layoutName || isRotationDue(currentRow, nowUs, limits);
+    const isDue =
+      currentRow.layout !== layoutName ||
+      this.#isDue(currentRow.firstUs, (nowUs) => isRotationDue(currentRow, nowUs, limits));
     if (isDue && !this.#rotating.has(log)) {
       this.#parts.counters.rotationsDue++;
       this.#rotating.add(log);
@@ -96,13 +99,25 @@ export class RetentionKeeper {
     }
     const oldest = droppable(log);
     if (oldest === undefined || retention.ageMs === 0 || this.#dropping.has(log)) return;
-    if ((oldest.toUs as number) > nowUs - retention.ageMs * 1_000) return;
+    const toUs = oldest.toUs as number;
+    if (!this.#isDue(toUs, (nowUs) => nowUs - toUs >= retention.ageMs * 1_000)) return;
     const nowMs = this.#parts.clock.elapsedMs();
     const lastMs = this.#droppedAtMs.get(log);
     const waitMs = dropWaitMs(oldest, retention.ageMs, lastMs === undefined);
     if (nowMs - (lastMs ?? this.#startedMs) < waitMs) return;
     this.#droppedAtMs.set(log, nowMs);
     this.#expire(log, [oldest], "age");
+  }
+
+  /**
+   * Both clocks have to agree: commit times follow a step forward late, and a generation that ended
+   * before they have would be old at once. They follow no step back: the wall clock has no say on
+   * a time that lies ahead of it.
+   */
+  #isDue(sinceUs: number, isDueAt: (nowUs: number) => boolean): boolean {
+    const { clock, time } = this.#parts;
+    const wallUs = clock.wallUs();
+    return (sinceUs > wallUs || isDueAt(wallUs)) && isDueAt(time.read().nowUs);
   }
 
   #dropOverBytes(database: RetainedDatabase): void {

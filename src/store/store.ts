@@ -42,6 +42,7 @@ import {
 } from "./catalog.ts";
 import type { CatalogueRows } from "./catalog-rows.ts";
 import { Checkpointer } from "./checkpointer.ts";
+import type { StoreTime } from "./commit-clock.ts";
 import type { StoreComponents } from "./components.ts";
 import { appendEach } from "./cooked-run.ts";
 import { dropCounterHelp } from "./database-drop.ts";
@@ -122,6 +123,7 @@ export class LocalStore implements Store {
   readonly #checkpointer: Checkpointer;
   readonly #interest: InterestTable<FilterUse>;
   readonly #databases: Databases;
+  readonly #time: StoreTime;
   readonly #groups: Groups;
   readonly #subscribers = new Set<SubscriberState>();
   readonly #byOrdinal: Array<ShardSource | undefined> = [];
@@ -173,6 +175,7 @@ export class LocalStore implements Store {
       phase: (name) => components.phase?.(name),
       onFailure: (error) => this.#fail(error),
     });
+    this.#time = opener.time;
     this.partCounters = {
       cache: this.blockCache.counters,
       blocks: reader.counters,
@@ -316,7 +319,8 @@ export class LocalStore implements Store {
     const { clock, logger } = this.#components;
     const databases = (): RetainedDatabase[] =>
       this.#databases.list.map((each) => this.#retained(each));
-    this.#retention = new RetentionKeeper({ clock, logger, counters: this.counters, databases });
+    const parts = { clock, time: this.#time, logger, counters: this.counters, databases };
+    this.#retention = new RetentionKeeper(parts);
   }
 
   // -------------------------------------------------------------- faces

@@ -146,7 +146,35 @@ describe("retention", () => {
     },
   );
 
-  test("a boot in 1970 drops nothing", async () => {
+  test("what comes right behind a step forward, or a sleep, is kept for its time", async () => {
+    const m = machine();
+    const { store } = await m.boot();
+    await put(m, store, "a/1");
+    await m.clock.advance(spanMs / 2);
+    m.clock.stepWall(monthMs * 1_000);
+    await put(m, store, "a/1");
+    await m.clock.advance(7 * spanMs);
+    expect(numbers(store)).toContain(1);
+    await m.clock.advance(2 * spanMs);
+    expect(numbers(store)).not.toContain(1);
+  });
+
+  test("by age goes on behind a wall clock that was far ahead, also after a start", async () => {
+    const m = machine();
+    const first = await m.boot();
+    m.clock.stepWall(monthMs * 1_000);
+    await spans(m, first.store, 2);
+    m.clock.stepWall(-monthMs * 1_000);
+    await m.stop(first);
+    const { store } = await m.boot();
+    await spans(m, store, 14);
+    const reader = new Reader(store, ["#"], new Map());
+    await m.clock.advance(100);
+    expect(reader.values.length).toBeGreaterThanOrEqual(8);
+    expect(reader.values.length).toBeLessThanOrEqual(11);
+  });
+
+  test("a boot in 1970 drops nothing early", async () => {
     const m = machine();
     const first = await m.boot();
     await spans(m, first.store, 4);
