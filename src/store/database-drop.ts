@@ -119,14 +119,26 @@ function holdsOf(database: OpenDatabase): string[] {
 }
 
 /** On a cluster only the node that serves a publisher may change its evidence: it cannot be kept. */
-async function unreleasedIn(
-  { barrier }: DropParts,
-  { logs, placed }: OpenDatabase,
-): Promise<number> {
-  if (barrier === undefined) return 0;
+async function unreleasedIn(parts: DropParts, { logs, placed }: OpenDatabase): Promise<number> {
+  if (parts.barrier === undefined) return 0;
   let count = 0;
   for (const [at, { evidence }] of logs.entries()) {
-    count += (await placed[at]?.countUnreleased()) ?? (await evidence.unreleased()).length;
+    const found = await (placed[at] ?? evidence).unreleased();
+    count += typeof found === "number" ? found : await countRepeatable(parts, found);
+  }
+  return count;
+}
+
+/** `messages` is the first to know an id and the last to forget it: others are of ended sessions. */
+async function countRepeatable({ databases }: DropParts, ids: readonly TakenId[]): Promise<number> {
+  const { logs, placed } = databases.get(defaultDatabase);
+  const nameOf = (id: TakenId): string => `${id.incarnation} ${id.packetId} ${id.publisher}`;
+  let count = 0;
+  for (const [home, some] of Map.groupBy(ids, ({ publisher }) => shardOf(logs, publisher))) {
+    await home.shard.barrier();
+    const found = await (placed[logs.indexOf(home)] ?? home.evidence).unreleased();
+    const known = new Set((typeof found === "number" ? some : found).map(nameOf));
+    count += some.filter((id) => known.has(nameOf(id))).length;
   }
   return count;
 }

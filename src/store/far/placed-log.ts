@@ -11,6 +11,7 @@ import type { MissedReport, ShardNumber, Store, Ttv, TtvRef, WriterStamp } from 
 import { AppliedWaits } from "../applied-waits.ts";
 import type { MissingWant } from "../core/missing.ts";
 import { storeErrors } from "../errors.ts";
+import type { TakenId } from "../evidence-rows.ts";
 import type { LogShard } from "../log-shard.ts";
 import type { FilterUse } from "../pools/filter-use.ts";
 import type { ReaderCursor, ShardSource, Span } from "../pools/source.ts";
@@ -186,9 +187,9 @@ export class PlacedLog implements ShardSource {
     return asked.then((answer) => decodeNumbers(answer)[0]);
   }
 
-  /** Publishes at QoS 2 whose evidence is not released. */
-  async countUnreleased(): Promise<number> {
-    if (this.#isCurrent()) return (await this.log.evidence.unreleased()).length;
+  /** Publishes at QoS 2 whose evidence is not released. Another replica only counts them. */
+  async unreleased(): Promise<TakenId[] | number> {
+    if (this.#isCurrent()) return this.log.evidence.unreleased();
     return decodeNumbers(await this.#insist({ kind: "unreleased", atUs: this.appliedUs }))[0] ?? 0;
   }
 
