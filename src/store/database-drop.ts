@@ -129,7 +129,7 @@ async function unreleasedIn(parts: DropParts, { logs, placed }: OpenDatabase): P
   return count;
 }
 
-/** `messages` is the first to know an id and the last to forget it: others are of ended sessions. */
+/** `messages` knows an id first and forgets it last: what it lacks is of a session that ended. */
 async function countRepeatable({ databases }: DropParts, ids: readonly TakenId[]): Promise<number> {
   const { logs, placed } = databases.get(defaultDatabase);
   const nameOf = (id: TakenId): string => `${id.incarnation} ${id.packetId} ${id.publisher}`;

@@ -201,6 +201,37 @@ test("evidence that a removal has left in an unknown database is not that of a l
   expect(reader.payloads("m/1")).toEqual(["first", "second"]);
 });
 
+test("nor does it keep that database from being dropped", async () => {
+  const { clock, leader, other, late } = await start("left", () => meta);
+  const { operator } = other.parts!.store;
+  const reader = await SimClient.connect(leader, "reader");
+  await reader.ask(subscribePacket("m/#", 1), "suback");
+  const hear = late.deafen(meta);
+  await clock.complete(leader.parts!.store.operator.createDatabase(metrics));
+  const first = await SimClient.connect(leader, "p");
+  await first.ask(publishPacket("m/1", "first", 2), "pubrec");
+  await SimClient.connect(late, "p", { cleanStart: true });
+  hear();
+  const later = await SimClient.connect(leader, "p");
+  await later.ask(publishPacket("m/1", "second", 2), "pubrec");
+  await expect(clock.complete(operator.dropDatabase("metrics"))).rejects.toThrow(" 1 publishes");
+  await later.ask({ type: "pubrel", packetId: 1, reasonCode: 0, properties: {} }, "pubcomp");
+  await clock.complete(operator.dropDatabase("metrics"));
+});
+
+test("a node whose `messages` lags drops no database that a repeat may need", async () => {
+  const started = await start("repeatable", (store) => store.shardOf("t", "p"));
+  const { clock, shard, leader, late } = started;
+  await clock.complete(leader.parts!.store.operator.createDatabase(metrics));
+  const reader = await SimClient.connect(leader, "reader");
+  await reader.ask(subscribePacket("m/#", 1), "suback");
+  const p = await SimClient.connect(leader, "p");
+  clock.schedule(1_000, late.deafen(shard));
+  await p.ask(publishPacket("m/1", "once", 2), "pubrec");
+  const drop = late.parts!.store.operator.dropDatabase("metrics");
+  await expect(clock.complete(drop)).rejects.toThrow(" 1 publishes");
+});
+
 /** Only `late` does not know the database of the message that waits for `s`, whose window is full. */
 async function unknownDatabase(seed: string) {
   const { clock, leader, late } = await start(seed, () => meta);
@@ -299,4 +330,81 @@ test("retained messages stay owed at such a node where a SUBSCRIBE for them agai
   await clock.advance(5_000);
   expect(second.received).toContainEqual(expect.objectContaining({ reasonCodes: [0x97] }));
   expect(second.payloads(added)).toEqual(["kept"]);
+});
+
+test("a former dealer that waits for a barrier deals nothing of a group that ended", async () => {
+  const started = await start(
+    "deposed",
+    (store) => store.stateShards.find((each) => each !== store.state(group))!.number,
+  );
+  const { cluster, clock, shard, idOf, leader, late } = started;
+  cluster.moveLeader(group, late);
+  await clock.runUntil(() => cluster.leaderOf(group) === late, 1_000);
+  const last = await SimClient.connect(leader, idOf("last"));
+  await last.ask(subscribePacket(group, 1), "suback");
+  last.drop();
+  await clock.advance(100);
+  const publisher = await SimClient.connect(leader, idOf("publisher"), clean);
+  await publisher.ask(publishPacket("t", "backlog", 1), "puback");
+  const member = await SimClient.connect(late, idOf("member"), clean);
+
+  // It begins to end the group, and is at that when another takes its place.
+  late.deafen(shard);
+  await SimClient.connect(leader, idOf("last"), clean);
+  await clock.advance(300);
+  cluster.moveLeader(group, leader);
+  await clock.runUntil(() => leader.stateGroup(group)?.role === "leader", 1_000);
+  cluster.cut(late);
+  const groups = () => sessionsAt(leader).sharedGroups.list({}, { countMax: 1 }).groups;
+  await clock.runUntil(() => groups().length === 0, 4_000);
+  member.say(subscribePacket(group, 1));
+  await clock.advance(3_000);
+  expect(member.payloads("t")).toEqual([]);
+});
+
+test("what waits from before a group's start comes, though it has been routed anew", async () => {
+  const started = await start("rerouted", (store) => store.state(group).number);
+  const { clock, shard, idOf, leader, late } = started;
+  const reader = await SimClient.connect(leader, idOf("reader"));
+  await reader.ask(subscribePacket("t", 1), "suback");
+  const member = await SimClient.connect(late, idOf("member"), clean);
+  await member.ask(subscribePacket(group, 1), "suback");
+  const hear = late.deafen(shard);
+  await reader.ask(publishPacket("t", "m", 1), "puback");
+  const durable = await SimClient.connect(leader, idOf("durable"));
+  await durable.ask(subscribePacket(group, 1), "suback");
+  await clock.complete(leader.parts!.store.operator.createDatabase({ ...metrics, topics: ["t"] }));
+  await clock.advance(200);
+  hear();
+  await clock.advance(2_000);
+  expect(member.payloads("t")).toEqual(["m"]);
+});
+
+test("a durable member whose node shows a former start loses no turns of others", async () => {
+  const started = await start("turns", (store) => store.state(group).number);
+  const { clock, shard, idOf, leader, late } = started;
+  const last = await SimClient.connect(leader, idOf("last"));
+  await last.ask(subscribePacket(group, 1), "suback");
+  await last.ask(subscribePacket("t", 1), "suback");
+  await clock.advance(1_000);
+  const hear = late.deafen(shard);
+  await last.ask(unsubscribe, "unsuback");
+  await clock.advance(1_000);
+  const member = await SimClient.connect(leader, idOf("member"), clean);
+  await member.ask(subscribePacket(group, 1), "suback");
+
+  // The leader is slow to make the group anew.
+  const state = leader.parts!.store.state(group);
+  const write = state.write.bind(state);
+  vi.spyOn(state, "write").mockImplementation((...all) => {
+    clock.schedule(300, () => write(...all));
+  });
+  const durable = await SimClient.connect(late, idOf("durable"));
+  durable.say(subscribePacket(group, 1));
+  await clock.advance(100);
+  for (const text of ["1", "2"]) await last.ask(publishPacket("t", text, 1), "puback");
+  await clock.advance(2_000);
+  hear();
+  await clock.advance(2_000);
+  expect([...member.payloads("t"), ...durable.payloads("t")].sort()).toEqual(["1", "2"]);
 });

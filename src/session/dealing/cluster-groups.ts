@@ -256,7 +256,7 @@ export class ClusterGroups implements NodeGroups {
       this.#unproven.delete(name);
       return true;
     }
-    if (!this.#leads(name)) this.#change(name, () => dealer.handOver());
+    if (!this.#leads(name)) this.#handOver(name, dealer);
     else if (!this.#isWanted(name, dealer)) this.#change(name, () => this.#end(name, dealer));
     else if (this.#unproven.has(name)) this.#change(name, () => this.#prove(name, dealer));
     return isAtRest;
@@ -297,6 +297,12 @@ export class ClusterGroups implements NodeGroups {
         return false;
       }
     });
+  }
+
+  /** Not behind an end that waits for a barrier: meanwhile another dealer may end the group. */
+  #handOver(name: string, dealer: Dealer): void {
+    if (!this.#agenda.isChanging(name)) this.#change(name, () => dealer.handOver());
+    else dealer.handOver().catch((error: unknown) => this.#failed(name, error));
   }
 
   async #end(name: string, dealer: Dealer): Promise<void> {

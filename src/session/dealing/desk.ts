@@ -107,9 +107,10 @@ export class Desk implements MemberGroup {
       this.#seatsByMember.set(member, seat);
       this.#changeSeats();
     }
+    // Also for one with a row: the turns that it takes may be owed to members without.
+    this.live.doubt(this.seating());
     // One that makes the group durable takes no turns until it is: its first round will say so.
     const isEarly = keepsGroup({ member, subscription });
-    if (!isEarly) this.live.doubt(this.seating());
     if (!isEarly || this.#parts.rows.isClaimed(this.#parts.name)) {
       this.live.connect(member, subscription);
     }

@@ -8,7 +8,7 @@
 // So it does where the start that is known may be of a group that has ended.
 
 import { sleep } from "../../base/index.ts";
-import type { Positions, Ttv } from "../../store/index.ts";
+import type { Positions, ShardNumber, Ttv } from "../../store/index.ts";
 import type { Subscription } from "../api.ts";
 import type { SessionContext } from "../context.ts";
 import { keepMessage } from "../core/kept-message.ts";
@@ -19,7 +19,8 @@ import { groupKeys } from "../keys.ts";
 import { readStart } from "./group-life.ts";
 import type { GroupRows } from "./group-rows.ts";
 
-type Waiting = { readonly message: Ttv; readonly stored: boolean };
+/** `shard`: of one that is stored, by the routes when it came. They may change while it waits. */
+type Waiting = { readonly message: Ttv; readonly shard: ShardNumber | undefined };
 
 export class LiveShare extends SharedGroup {
   readonly #context: SessionContext;
@@ -56,15 +57,17 @@ export class LiveShare extends SharedGroup {
   }
 
   override deliver(message: Ttv, _subscriptions: readonly Subscription[], stored: boolean): void {
+    const { store } = this.#context;
+    const shard = stored ? store.shardOf(message.topic, message.publisher) : undefined;
     const start =
       stored && this.#doubt === undefined ? this.#rows.start(this.#startKey) : undefined;
     // Not into the line: a steady stream would keep the barriers going.
-    if (this.#isDealtByCursor(message, start)) return;
+    if (isDealtByCursor({ message, shard }, start)) return;
     const isKnown = !stored || start !== undefined;
     const mayPass = !this.#isDeciding || (!stored && message.qos === 0);
-    if (isKnown && mayPass) return this.#deal({ message, stored }, start);
+    if (isKnown && mayPass) return this.#deal({ message, shard }, start);
     const kept = keepMessage(message);
-    this.#waiting.push({ message: kept, stored });
+    this.#waiting.push({ message: kept, shard });
     this.#account.add(kept);
     if (this.#account.limitPassed() !== undefined) this.#dropNewest();
     this.#context.memoryQueues.relieve();
@@ -77,13 +80,8 @@ export class LiveShare extends SharedGroup {
     this.dropped();
   }
 
-  #deal({ message, stored }: Waiting, start: Positions | undefined): void {
-    if (!stored || !this.#isDealtByCursor(message, start)) super.deliver(message, [], false);
-  }
-
-  #isDealtByCursor({ topic, publisher, timeUs }: Ttv, start: Positions | undefined): boolean {
-    if (start === undefined) return false;
-    return timeUs > (start.get(this.#context.store.shardOf(topic, publisher)) ?? 0);
+  #deal(waiting: Waiting, start: Positions | undefined): void {
+    if (!isDealtByCursor(waiting, start)) super.deliver(waiting.message, [], false);
   }
 
   /** Never rejects. */
@@ -109,4 +107,8 @@ export class LiveShare extends SharedGroup {
     }
     this.#isDeciding = false;
   }
+}
+
+function isDealtByCursor({ message, shard }: Waiting, start: Positions | undefined): boolean {
+  return shard !== undefined && start !== undefined && message.timeUs > (start.get(shard) ?? 0);
 }
