@@ -1,6 +1,6 @@
-// npm run cluster:sim -- replicas|takeovers [--from S] [--seeds K] [--jobs J] [--twice]
+// npm run cluster:sim -- replicas|takeovers|changes [--from S] [--seeds K] [--jobs J] [--twice]
 //                        [--weight rich|light|slow] [--coverage] [--json] [--portion P]
-// npm run cluster:sim -- replicas|takeovers --sum FILE...
+// npm run cluster:sim -- replicas|takeovers|changes --sum FILE...
 // Plays K histories of simulated clusters from seed S on (docs/testing.md). `--json` prints a tally a
 // portion as a line, and `--sum` adds such lines up. Exit codes: 0 all well, 1 a promise was broken, a
 // hash differed or (from 500 seeds on) a coverage counter is zero, 2 usage.
@@ -20,16 +20,16 @@ if (isMainThread) await main();
 else await runOwnSlice(workerData);
 
 function usage(problem) {
-  console.error(`${problem}\nusage: npm run cluster:sim -- replicas|takeovers [--from S]`);
+  console.error(`${problem}\nusage: npm run cluster:sim -- replicas|takeovers|changes [--from S]`);
   console.error("       [--seeds K] [--jobs J] [--weight rich|light|slow] [--twice]");
   console.error("       [--coverage] [--json] [--portion P]");
-  console.error("       npm run cluster:sim -- replicas|takeovers --sum FILE...");
+  console.error("       npm run cluster:sim -- replicas|takeovers|changes --sum FILE...");
   process.exit(2);
 }
 
 async function main() {
   const [name, ...words] = process.argv.slice(2);
-  if (name !== "replicas" && name !== "takeovers") usage("which histories?");
+  if (!["replicas", "takeovers", "changes"].includes(name)) usage("which histories?");
   const options = parseWords(words, {
     numbers: { seed: 1, seeds: 100, jobs: availableParallelism(), portion: 0 },
     texts: { weight: undefined },

@@ -2,6 +2,8 @@
 // seed has, what each must have met, and what many must have met together (docs/testing.md).
 
 import { type CounterHelp, hash32, toError } from "../../src/base/index.ts";
+import { ChangesRun } from "./changes-run.ts";
+import { changesCoverageHelp } from "./changes-world.ts";
 import {
   blowsOf,
   createReplicasCoverage,
@@ -48,6 +50,15 @@ export const kinds = {
       ["messages", met.acked, 200],
       ["takeovers", met.takeovers, 1],
       ["faults", met.kills + met.powerCuts + met.partitions + met.deafGroups, 1],
+    ],
+  },
+  changes: {
+    help: changesCoverageHelp,
+    weightOf: () => "rich",
+    create: (seed) => new ChangesRun(seed),
+    least: (met: ChangesRun["coverage"]) => [
+      ["messages", met.acked, 20],
+      ["faults", met.deafGroups + met.crawls + met.breaks, 1],
     ],
   },
 } satisfies Record<string, Kind>;

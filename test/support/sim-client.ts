@@ -24,6 +24,7 @@ export class SimClient {
   /** It answers no message. */
   isMute = false;
   onPacket: ((packet: Packet) => void) | undefined;
+  onClose: (() => void) | undefined;
   readonly #machine: Dialled;
   readonly #transport: ByteConnection;
 
@@ -49,7 +50,7 @@ export class SimClient {
     clientId: string,
     more: Partial<ConnectPacket> = {},
   ): Promise<SimClient> {
-    const client = await machine.clock.complete(SimClient.#dial(machine, clientId));
+    const client = await machine.clock.complete(SimClient.dial(machine, clientId));
     client.say({
       type: "connect",
       level: 5,
@@ -63,7 +64,8 @@ export class SimClient {
     return client;
   }
 
-  static #dial(machine: Dialled, clientId: string): Promise<SimClient> {
+  /** Leaves the clock to its caller. */
+  static dial(machine: Dialled, clientId: string): Promise<SimClient> {
     const { host = brokerHost, port = brokerPort } = machine;
     return new Promise((resolve, reject) => {
       machine.network
@@ -83,7 +85,7 @@ export class SimClient {
           return {
             onData: (bytes) => framer.push(bytes),
             onDrain: () => undefined,
-            onClose: () => undefined,
+            onClose: () => client.onClose?.(),
           };
         })
         .catch(reject);
