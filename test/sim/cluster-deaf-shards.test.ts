@@ -408,3 +408,26 @@ test("a durable member whose node shows a former start loses no turns of others"
   await clock.advance(2_000);
   expect([...member.payloads("t"), ...durable.payloads("t")].sort()).toEqual(["1", "2"]);
 });
+
+test("what waited there for members that have left does not come again in a later group", async () => {
+  const started = await start("waited", (store) => store.state(group).number);
+  const { clock, shard, idOf, leader, late } = started;
+  const first = await SimClient.connect(leader, idOf("first"));
+  await first.ask(subscribePacket(group, 1), "suback");
+  const member = await SimClient.connect(late, idOf("member"), clean);
+  await member.ask(subscribePacket(group, 1), "suback");
+  const hear = late.deafen(shard);
+  for (const text of ["1", "2"]) await first.ask(publishPacket("t", text, 1), "puback");
+  await clock.advance(100);
+  expect([...first.payloads("t"), ...member.payloads("t")].sort()).toEqual(["1", "2"]);
+  member.drop();
+  await first.ask(unsubscribe, "unsuback");
+  await clock.advance(1_000);
+  expect(sessionsAt(leader).sharedGroups.list({}, { countMax: 1 }).groups).toEqual([]);
+
+  const next = await SimClient.connect(late, idOf("next"), clean);
+  await next.ask(subscribePacket(group, 1), "suback");
+  hear();
+  await clock.advance(2_000);
+  expect(next.payloads("t")).toEqual([]);
+});

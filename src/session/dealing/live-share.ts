@@ -19,8 +19,13 @@ import { groupKeys } from "../keys.ts";
 import { readStart } from "./group-life.ts";
 import type { GroupRows } from "./group-rows.ts";
 
-/** `shard`: of one that is stored, by the routes when it came. They may change while it waits. */
-type Waiting = { readonly message: Ttv; readonly shard: ShardNumber | undefined };
+type Waiting = {
+  readonly message: Ttv;
+  /** Of one that is stored, by the routes when it came. They may change while it waits. */
+  readonly shard: ShardNumber | undefined;
+  /** It is stored, and all members have left since: its group may have dealt it, and ended. */
+  isLeft?: boolean;
+};
 
 export class LiveShare extends SharedGroup {
   readonly #context: SessionContext;
@@ -46,6 +51,12 @@ export class LiveShare extends SharedGroup {
   override connect(member: Member, subscription: Subscription): void {
     const binds = member.durable && subscription.qos === 2;
     super.connect(member, binds ? { ...subscription, qos: 1 } : subscription);
+  }
+
+  override disconnect(member: Member): void {
+    super.disconnect(member);
+    if (!this.isAway) return;
+    for (const waiting of this.#waiting) waiting.isLeft = waiting.shard !== undefined;
   }
 
   /**
@@ -81,7 +92,9 @@ export class LiveShare extends SharedGroup {
   }
 
   #deal(waiting: Waiting, start: Positions | undefined): void {
-    if (!isDealtByCursor(waiting, start)) super.deliver(waiting.message, [], false);
+    if (isDealtByCursor(waiting, start)) return;
+    if (waiting.isLeft) this.dropped();
+    else super.deliver(waiting.message, [], false);
   }
 
   /** Never rejects. */
