@@ -88,6 +88,7 @@ export class Queues {
   ): Promise<Orders> {
     const orders = new Map<string, number>();
     const parts: Array<Promise<void>> = [];
+    const { failedCount } = this.#state;
     let body = 0;
     for (const [at, part] of partsOf(clients).entries()) {
       const writes = at === 0 ? first : [];
@@ -97,6 +98,8 @@ export class Queues {
         orders.set(client, this.#append(client, packet, body, writes));
       }
       parts.push(this.#write(writes, body));
+      // Entries without their body would never be sent, and so never be cleared.
+      if (this.#state.failedCount > failedCount) break;
     }
     if (parts.length === 0 && first.length > 0) parts.push(this.#write(first, undefined));
     await Promise.all(parts);

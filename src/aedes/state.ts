@@ -35,6 +35,7 @@ export class AedesState {
   /** Bound that is durable. */
   #reserved = 0;
   #isClosed = false;
+  #failedCount = 0;
 
   constructor(store: Pick<Store, "state">, name: string) {
     this.keys = aedesKeys(name);
@@ -43,6 +44,11 @@ export class AedesState {
 
   get isOpen(): boolean {
     return this.#nextNumber !== undefined;
+  }
+
+  /** Of writes. One that is too large counts within its call, long before its promise says so. */
+  get failedCount(): number {
+    return this.#failedCount;
   }
 
   /** Before anything is written. */
@@ -102,6 +108,7 @@ export class AedesState {
         guards,
         (error) => {
           if (error !== undefined) {
+            this.#failedCount++;
             reject(error);
             return;
           }

@@ -5,7 +5,7 @@
 // `removeAll`: Aedes 2 ends a session without waiting, and empties its queue at the same moment.
 
 import { isCodedError, type Logger } from "../base/index.ts";
-import type { MapWrite } from "../store/index.ts";
+import { countedBytes, type MapWrite, mapKeyError } from "../store/index.ts";
 import {
   FilterTrie,
   parseTopicFilter,
@@ -23,8 +23,8 @@ type Held = {
   readonly match: { readonly filter: TopicFilter; readonly value: AedesMatch } | undefined;
 };
 
-/** One write of a client with very many subscriptions stays a small record. */
-const writesMax = 500;
+/** Of one write, as the store counts: a client chooses how many and how long its keys are. */
+const writeBytesMax = 256 * 1024;
 
 export class SubscriptionTable {
   readonly #state: AedesState;
@@ -54,7 +54,7 @@ export class SubscriptionTable {
     }
   }
 
-  /** @throws TOPIC_FILTER_INVALID before anything is written. */
+  /** @throws TOPIC_FILTER_INVALID, STORE_KEY_INVALID before anything is written. */
   async add(clientId: string, subscriptions: readonly AedesSubscription[]): Promise<void> {
     // Of several for one filter the last one counts.
     const wanted = new Map(subscriptions.map((each) => [each.topic, recordOf(each)]));
@@ -63,6 +63,10 @@ export class SubscriptionTable {
       key: this.#state.keys.subscription(clientId, filter),
       value: encodeValue({ clientId, ...record }),
     }));
+    for (const { key } of writes) {
+      const error = mapKeyError(key);
+      if (error !== undefined) throw error;
+    }
     const filters = [...wanted.keys()];
     const adding = this.#adding.get(clientId) ?? new Set();
     this.#adding.set(clientId, adding.add(filters));
@@ -126,11 +130,7 @@ export class SubscriptionTable {
   }
 
   async #write(writes: readonly MapWrite[]): Promise<void> {
-    const parts: Array<Promise<void>> = [];
-    for (let at = 0; at < writes.length; at += writesMax) {
-      parts.push(this.#state.write(writes.slice(at, at + writesMax)));
-    }
-    await Promise.all(parts);
+    await Promise.all(partsOf(writes).map((part) => this.#state.write(part)));
   }
 
   #set(clientId: string, subscription: AedesSubscription): void {
@@ -159,6 +159,22 @@ export class SubscriptionTable {
 }
 
 type Owner = { readonly clientId: string };
+
+function partsOf(writes: readonly MapWrite[]): MapWrite[][] {
+  const parts: MapWrite[][] = [];
+  let sizeBytes = 0;
+  for (const write of writes) {
+    const last = parts.at(-1);
+    sizeBytes += countedBytes(write);
+    if (last !== undefined && sizeBytes <= writeBytesMax) {
+      last.push(write);
+    } else {
+      parts.push([write]);
+      sizeBytes = countedBytes(write);
+    }
+  }
+  return parts;
+}
 
 function recordOf(subscription: AedesSubscription): AedesSubscription {
   const { topic, qos, rh, rap, nl, subscriptionIdentifier } = subscription;

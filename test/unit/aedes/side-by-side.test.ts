@@ -82,3 +82,32 @@ test("with callbacks, one that never became ready can be destroyed, and its call
   await Promise.all([counted, persistence.destroy()]);
   expect(host.store.refusal?.code).toBe("STORE_CLOSED");
 });
+
+// Aedes 2 emits `error` where it cannot end a session, which ends a program that does not listen.
+test("subscriptions that no one entry of the log could name are all removed", async () => {
+  const { persistence } = host;
+  const client = { id: "c".repeat(30_000) };
+  const add = (_: unknown, at: number) =>
+    persistence.addSubscriptions(client, [{ topic: `t/${at}`, qos: 1 }]);
+  await Promise.all(Array.from({ length: 100 }, add));
+  await persistence.cleanSubscriptions(client);
+  expect(await keys()).toEqual([]);
+});
+
+test("a SUBSCRIBE of many filters, of which one makes no key, leaves none behind", async () => {
+  const topics = [...Array.from({ length: 500 }, (_, at) => `t/${at}`), "t".repeat(65_535)];
+  const subscriptions = topics.map((topic) => ({ topic, qos: 1 }) as const);
+  const added = host.persistence.addSubscriptions({ id: "c".repeat(300) }, subscriptions);
+  await expect(added).rejects.toMatchObject({ code: "STORE_KEY_INVALID" });
+  await host.persistence.storeRetained({ topic: "behind", payload: "" });
+  expect((await keys()).length).toBe(0);
+});
+
+test("a publish that is too large leaves nothing in the queues of its many receivers", async () => {
+  const receivers = Array.from({ length: 501 }, (_, at) => ({ clientId: `c${at}` }));
+  const packet = { topic: "t", qos: 1, payload: Buffer.alloc(9 * 2 ** 20) } as const;
+  const queuing = host.persistence.outgoingEnqueueCombi(receivers, packet);
+  await expect(queuing).rejects.toMatchObject({ code: "STORE_ENTRY_TOO_LARGE" });
+  await host.persistence.storeRetained({ topic: "behind", payload: "" });
+  expect(await keys()).toEqual([]);
+});
