@@ -49,7 +49,8 @@ export type Report = { [key: string]: number | string | unknown[] };
 export type StoredTask = {
   readonly id: string;
   readonly kind: TaskKind;
-  readonly options: TaskOptions;
+  /** An export that was given no end notes here the one that it takes. */
+  options: TaskOptions;
   readonly startedMs: number;
   state: Task["state"];
   shardsLeft: ShardNumber[];
@@ -262,8 +263,10 @@ async function evacuateClients({
 /** Counts first, once: what streams hold says little of a filter and a range of time. */
 async function exportAll(run: TaskRun): Promise<void> {
   const { stored, store, clock, disk, exportsDir, isStopped, onProgress, save } = run;
-  const { filter = "#", database, fromUs = 0, toUs = 0 } = stored.options;
+  const { filter = "#", database, fromUs = 0 } = stored.options;
   const messages = viewOf(store, database);
+  const toUs = stored.options.toUs ?? (await presentUs(messages, clock));
+  stored.options = { ...stored.options, toUs };
   const wanted = { filter, fromUs, toUs };
   const tell = (what: string, done: number, total: number): void =>
     onProgress({ done, total, unit: "messages", what });
@@ -300,6 +303,14 @@ async function exportAll(run: TaskRun): Promise<void> {
   stored.position = position;
   stored.report.messages = position.messages;
   stored.report.bytes = position.bytes;
+}
+
+/** Commit times do not go back with the wall clock, and on a cluster are those of other nodes. */
+async function presentUs(messages: ExportStore, clock: Clock): Promise<number> {
+  await messages.reachLogs?.();
+  const tail = messages.tail();
+  const lastsUs = messages.logShards.map((shard) => tail.get(shard) ?? 0);
+  return Math.max(Math.floor(clock.wallUs()), ...lastsUs);
 }
 
 /** The messages of one database, or of all. */

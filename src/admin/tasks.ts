@@ -124,8 +124,7 @@ export class Tasks {
     const live = this.#add({
       id: `${kind}-${random.bytes(4).toString("hex")}`,
       kind,
-      // An export ends: what comes later is not in it.
-      options: kind === "export" ? { toUs: Math.floor(clock.wallUs()), ...options } : options,
+      options,
       startedMs: Math.floor(clock.wallUs() / 1000),
       state: "running",
       shardsLeft: shards,

@@ -1,4 +1,4 @@
-import { beforeAll, describe, expect, test, vi } from "vitest";
+import { beforeAll, describe, expect, onTestFinished, test, vi } from "vitest";
 import { Downloads } from "../../../src/admin/download.ts";
 import { adminErrors } from "../../../src/admin/errors.ts";
 import type { TaskStore } from "../../../src/admin/task-work.ts";
@@ -100,6 +100,17 @@ describe("an export", () => {
       ...{ done: count + 1, total: count + 1, unit: "messages" },
       report: { messages: count + 1 },
     });
+  });
+
+  test("without an end holds what was stored before the system clock was set back", async () => {
+    const { open, store, clock, until } = machine();
+    const tasks = await open();
+    tasks.begin(store);
+    clock.stepWall(-3_600_000_000);
+    onTestFinished(() => clock.stepWall(3_600_000_000));
+    const { id } = await clock.complete(tasks.start("export", { filter: "a/odd" }));
+    await until(tasks, id, "done");
+    expect(tasks.get(id).report).toMatchObject({ messages: 1 });
   });
 
   test("takes only what its filter and times ask for", async () => {
