@@ -362,7 +362,10 @@ test("a will that waits for a database without a leader holds up no other, and g
   expect(watcher.payloads("state")).toEqual([besideId, "one"]);
 });
 
-test("a former dealer that waits for a barrier deals nothing of a group that ended", async () => {
+test.each([
+  ["a barrier", 0],
+  ["other groups", 64],
+])("a former dealer that waits for %s deals nothing of a group that ended", async (_, count) => {
   const started = await start(
     "deposed",
     (store) => store.stateShards.find((each) => each !== store.state(group))!.number,
@@ -371,6 +374,12 @@ test("a former dealer that waits for a barrier deals nothing of a group that end
   cluster.moveLeader(group, late);
   await clock.runUntil(() => cluster.leaderOf(group) === late, 1_000);
   const last = await SimClient.connect(leader, idOf("last"));
+  const { store } = leader.parts!;
+  const names = Array.from({ length: 2_000 }, (_, at) => `$share/${at}/other`);
+  const others = names.filter((name) => store.state(name) === store.state(group)).slice(0, count);
+  const first = await SimClient.connect(leader, idOf("first"));
+  for (const name of others) await first.ask(subscribePacket(name, 1), "suback");
+  first.drop();
   await last.ask(subscribePacket(group, 1), "suback");
   last.drop();
   await clock.advance(100);
@@ -378,10 +387,12 @@ test("a former dealer that waits for a barrier deals nothing of a group that end
   await publisher.ask(publishPacket("t", "backlog", 1), "puback");
   const member = await SimClient.connect(late, idOf("member"), clean);
 
-  // It begins to end the group, and is at that when another takes its place.
+  // It begins to end the groups, and is at that when another takes its place.
   late.deafen(shard);
-  await SimClient.connect(leader, idOf("last"), clean);
-  await clock.advance(300);
+  for (const name of ["first", "last"]) {
+    await SimClient.connect(leader, idOf(name), clean);
+    await clock.advance(300);
+  }
   cluster.moveLeader(group, leader);
   await clock.runUntil(() => leader.stateGroup(group)?.role === "leader", 1_000);
   cluster.cut(late);

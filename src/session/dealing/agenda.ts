@@ -50,10 +50,6 @@ export class Agenda {
     this.#cancelPass?.();
   }
 
-  isChanging(name: string): boolean {
-    return this.#changing.has(name);
-  }
-
   /** `work` never rejects. True: it went well, and the next need not wait for a pass. */
   change(name: string, work: () => Promise<boolean>): void {
     if (this.#changing.has(name)) return;

@@ -54,6 +54,8 @@ export class ClusterGroups implements NodeGroups {
   readonly #limit: GroupLimit;
   readonly #desks = new Map<string, Desk>();
   readonly #dealers = new Map<string, Dealer>();
+  /** Dealers that have stopped, and wait for room in the agenda to hand over. */
+  readonly #resigned = new Map<string, Dealer>();
   /** Of dealers whose claim may have been written over. */
   readonly #unproven = new Set<string>();
   #sweep = this.#dealers.keys();
@@ -214,9 +216,10 @@ export class ClusterGroups implements NodeGroups {
     await this.#until(() => ![...this.#desks.values()].some((desk) => desk.hasNews), roundWaitMs);
     this.#isClosed = true;
     this.#agenda.close();
-    const handOver = ([name, dealer]: [string, Dealer]) =>
-      dealer.handOver().catch((error: unknown) => this.#failed(name, error));
-    await Promise.all([...this.#dealers].map(handOver));
+    for (const [name, dealer] of this.#dealers) if (!dealer.isClosed) this.#resign(name, dealer);
+    const handOver = (name: string) =>
+      this.#handOver(name).catch((error: unknown) => this.#failed(name, error));
+    await Promise.all([...this.#resigned.keys()].map(handOver));
   }
 
   // -------------------------------------------------------------- dealers
@@ -240,6 +243,7 @@ export class ClusterGroups implements NodeGroups {
   #lookAt(name: string): boolean {
     this.#context.counters.groupLooks++;
     const isDealerAtRest = this.#lookAtDealer(name);
+    if (this.#resigned.has(name)) this.#change(name, () => this.#handOver(name));
     const isStored = this.#rows.isClaimed(name) || this.#rows.memberCount(name) > 0;
     if (isStored && !this.#dealers.has(name) && this.#leads(name)) {
       this.#change(name, () => this.#claim(name));
@@ -256,7 +260,7 @@ export class ClusterGroups implements NodeGroups {
       this.#unproven.delete(name);
       return true;
     }
-    if (!this.#leads(name)) this.#handOver(name, dealer);
+    if (!this.#leads(name)) this.#resign(name, dealer);
     else if (!this.#isWanted(name, dealer)) this.#change(name, () => this.#end(name, dealer));
     else if (this.#unproven.has(name)) this.#change(name, () => this.#prove(name, dealer));
     return isAtRest;
@@ -299,10 +303,16 @@ export class ClusterGroups implements NodeGroups {
     });
   }
 
-  /** Not behind an end that waits for a barrier: meanwhile another dealer may end the group. */
-  #handOver(name: string, dealer: Dealer): void {
-    if (!this.#agenda.isChanging(name)) this.#change(name, () => dealer.handOver());
-    else dealer.handOver().catch((error: unknown) => this.#failed(name, error));
+  /** At once: changes may wait long for a barrier, and another dealer end the group meanwhile. */
+  #resign(name: string, dealer: Dealer): void {
+    dealer.close();
+    this.#resigned.set(name, dealer);
+  }
+
+  async #handOver(name: string): Promise<void> {
+    const dealer = this.#resigned.get(name);
+    this.#resigned.delete(name);
+    await dealer?.handOver();
   }
 
   async #end(name: string, dealer: Dealer): Promise<void> {

@@ -177,11 +177,12 @@ export class Dealer implements GroupHost {
     for (const { line } of this.#places.values()) line.close();
   }
 
-  /** Spares the next dealer its doubts, unless that one has claimed the group already. */
-  async handOver(): Promise<void> {
-    if (this.isClosed) return;
-    this.close();
-    await this.#store.writeExact();
+  /**
+   * Spares the next dealer its doubts, unless that one has claimed the group already.
+   * REQUIRES: closed, and not for a fault or the end of its group.
+   */
+  handOver(): Promise<void> {
+    return this.#store.writeExact();
   }
 
   writeFailed(): void {
