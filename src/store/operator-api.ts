@@ -397,6 +397,8 @@ export interface StoreOperator {
   releaseHold(name: string, database?: string): Promise<void>;
 
   alarms(): Alarm[];
+  /** By the clock of commit times, which follows no step back of the wall clock. */
+  nowUs(): number;
 
   /** Reads the newest block that each log shard has on disk. */
   spotCheck(): Promise<SpotCheck>;

@@ -10,6 +10,7 @@ import { alarmsOf } from "./alarms.ts";
 import type { MapShard, Positions, ShardNumber } from "./api.ts";
 import { invalid, isText, isWhole } from "./arguments.ts";
 import { builtInDatabases, checkSpecKeys, shapeAsConfigured } from "./catalog.ts";
+import type { StoreTime } from "./commit-clock.ts";
 import { type Amount, type Generation, totalOf } from "./core/generations.ts";
 import { type DropParts, dropDatabase } from "./database-drop.ts";
 import { type Databases, holdsByShard, type OpenDatabase } from "./databases.ts";
@@ -62,6 +63,7 @@ export type OperatorParts = DropParts & {
   readonly checkPositions: (...all: readonly Positions[]) => void;
   readonly log: WriteAheadLog;
   readonly clock: Clock;
+  readonly time: StoreTime;
   readonly isClosed: () => boolean;
 };
 
@@ -80,6 +82,7 @@ export class Operator implements StoreOperator {
   readonly #checkPositions: OperatorParts["checkPositions"];
   readonly #log: WriteAheadLog;
   readonly #clock: Clock;
+  readonly #time: StoreTime;
   readonly #isClosed: () => boolean;
 
   constructor(parts: OperatorParts) {
@@ -92,6 +95,7 @@ export class Operator implements StoreOperator {
     this.#checkPositions = parts.checkPositions;
     this.#log = parts.log;
     this.#clock = parts.clock;
+    this.#time = parts.time;
     this.#isClosed = parts.isClosed;
   }
 
@@ -147,6 +151,10 @@ export class Operator implements StoreOperator {
 
   alarms(): Alarm[] {
     return alarmsOf(this.#groups, this.#databases, this.#hangs.look());
+  }
+
+  nowUs(): number {
+    return this.#time.read().nowUs;
   }
 
   /** A call of a slab does not end. */

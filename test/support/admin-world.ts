@@ -239,6 +239,7 @@ export function paperNode() {
   const stream = { shard: 1, generation: 1, stream: 1, structure: "a/+", ttvs: 4, logicalBytes: 5 };
   const operator: StoreOperator = {
     alarms: () => alarms,
+    nowUs: () => 0,
     shards: () => shards,
     shard: (number) => shards.find((each) => each.number === number),
     databases: () => [database("messages")],

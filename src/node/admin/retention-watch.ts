@@ -67,7 +67,7 @@ export class RetentionWatch {
   /** By shard: the end of what will be dropped soon. */
   #endingUs(): Map<number, number> {
     const { operator } = this.#watched;
-    const nowUs = this.#clock.wallUs();
+    const wallUs = this.#clock.wallUs();
     const found = new Map<number, number>();
     for (const { layout, retention, shards } of operator.databases()) {
       if (layout !== "log" || retention.ageMs === 0) continue;
@@ -75,6 +75,8 @@ export class RetentionWatch {
       for (const shard of shards) {
         for (const { state, toUs } of operator.generations(shard)) {
           if (state !== "sealed" || toUs === undefined) continue;
+          // As retention: the wall clock has no say on a time that lies ahead of it.
+          const nowUs = toUs > wallUs ? operator.nowUs() : wallUs;
           if (toUs + ageUs * (1 - shareLeft) < nowUs) {
             found.set(shard, Math.max(found.get(shard) ?? 0, toUs));
           }

@@ -5,14 +5,16 @@ import { RetentionWatch } from "../../../src/node/admin/retention-watch.ts";
 const dayUs = 24 * 3600 * 1e6;
 const dayMs = dayUs / 1000;
 
-function world(count: number) {
+/** `aheadUs`: of commit times, before the wall clock. */
+function world(count: number, aheadUs = 0) {
   const clock = new SimClock();
-  const endUs = clock.wallUs();
+  const endUs = clock.wallUs() + aheadUs;
   const asked: Array<ReadonlyMap<number, number>> = [];
   const state = { count };
   const watch = new RetentionWatch(
     {
       operator: {
+        nowUs: () => clock.wallUs() + aheadUs,
         databases: () => [
           { layout: "log", retention: { ageMs: 10 * dayMs, bytes: 0 }, shards: [1, 2] },
         ],
@@ -67,4 +69,12 @@ test("an alarm comes while a tenth of the retention is left, and goes with its c
   const looks = asked.length;
   await pass(dayMs);
   expect(asked).toHaveLength(looks);
+});
+
+test("it comes too where commit times are far ahead of the wall clock", async () => {
+  const { watch, pass } = world(1, 30 * dayUs);
+  await pass(7.9 * dayMs);
+  expect(watch.alarms()).toEqual([]);
+  await pass(0.2 * dayMs);
+  expect(watch.alarms()).toHaveLength(1);
 });
