@@ -168,8 +168,8 @@ export class KeptWills {
       return;
     }
     const isUrgent = fate === "publish" && context.owner === undefined && this.#isDiskFull();
-    // A mark would wait for room, and no other node is there to find the row. That stays until the
-    // will is out: a hook may make it one that needs room.
+    // A mark would wait for room, and no other node is there to find the row. The row stays until
+    // the will is out: a hook may make it one that needs room.
     if (isUrgent && !this.#needsRoom(own.will) && (await wills.tryUnmarked(session, own.will))) {
       own.fate = "cancel";
       void this.#remove(own); // never rejects

@@ -107,7 +107,7 @@ export class Desk implements MemberGroup {
       this.#seatsByMember.set(member, seat);
       this.#changeSeats();
     }
-    // Also for one with a row: the turns that it takes may be owed to members without.
+    // Also for a durable member: the turns that it takes may be owed to members in memory.
     this.live.doubt(this.seating());
     // One that makes the group durable takes no turns until it is: its first round will say so.
     const isEarly = keepsGroup({ member, subscription });

@@ -5,7 +5,7 @@
 // start of the group, the group may have begun a moment ago: the message waits for a barrier, and
 // those behind it wait in order, bounded by itself and with all queues in memory: at the brim the
 // newest are dropped and counted. Were it the oldest, a slow barrier would find none left to deal.
-// So it does where the start that is known may be of a group that has ended.
+// A message waits likewise where the start that is known may be of a group that has ended.
 
 import { sleep } from "../../base/index.ts";
 import type { Positions, ShardNumber, Ttv } from "../../store/index.ts";

@@ -1,9 +1,10 @@
 // The open block of a stream: committed TTVs in memory, for which the log is the durability.
 //
 // It takes TTVs in time order, copies their frames into memory of its own, and is a `TtvBatch` at any
-// moment. Full at 256 TTVs or 64 KiB of frames; one larger frame fills a block alone. When it is full,
-// or at a checkpoint, it is sealed: from then on it never changes, and is read like any other block
-// until its bytes are on disk and after. One that no reader was given then leaves its memory.
+// moment. Full at 256 TTVs, 64 KiB of frames or 4 MiB of names; one larger frame fills a block
+// alone. When it is full, or at a checkpoint, it is sealed: from then on it never changes, and is
+// read like any other block until its bytes are on disk and after. One that no reader was given
+// then leaves its memory.
 
 import { assert, SlimMap, viewOf } from "../../base/index.ts";
 import { rememberedTopicMax } from "../../topic/index.ts";
@@ -27,7 +28,7 @@ const framesInitialBytes = 4096;
 const rowBytes = 29;
 /** Estimate of a dictionary entry: map slot, array slot, string head. */
 const entryBytes = 96;
-/** Of names near the longest only: without it a block may exceed the frame that copies it. */
+/** Only very long topics or client ids reach it. A block must fit what carries it to a node. */
 const dictionaryBytesMax = 4 * 1024 * 1024;
 
 /** What a block is likely to hold, so that its memory need not grow: mostly what the last one held. */
