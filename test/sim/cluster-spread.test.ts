@@ -54,6 +54,18 @@ test("a replica that is moved away gives its room back, and its node reads all i
   expect(store.operator.shards("messages")).toMatchObject([{ isElsewhere: true, ttvs: 0 }]);
 });
 
+test("a reader whose filters fit no question gets its backlog at a node without a replica", async () => {
+  const { five, leader, far } = await spread("many filters");
+  const topics = ["t/1", "u/1", "$own/1", "$own/2"];
+  for (const topic of topics) await five.append(leader, topic, { topic });
+  const { store } = nodeOf(far);
+  await five.complete(Promise.resolve(store.barrier(five.shard)));
+  const long = Array.from({ length: 1_100 }, (_, at) => `t/${at}`.padEnd(16_000, "x"));
+  const reader = new Reader(store, [...long, "t/+", "$own/2"], new Map());
+  await five.clock.advance(1_000);
+  expect(reader.values).toEqual(["t/1", "$own/2"]);
+});
+
 test("a message crosses to a node once, however many read it there", async () => {
   const { five, leader, far } = await spread("one copy");
   const readers = [await readAll(five, far)];

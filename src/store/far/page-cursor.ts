@@ -13,6 +13,8 @@ const heldPagesMax = 256;
 
 export class PageCursor implements ReaderCursor {
   isClosed = false;
+  /** Its page is of wider filters than the reader's: what that has missed is an upper bound. */
+  isWidened = false;
   readonly #shard: ShardNumber;
   readonly #uses: readonly FilterUse[];
   readonly #held: Set<PageCursor>;
@@ -35,7 +37,9 @@ export class PageCursor implements ReaderCursor {
   /** Once. */
   fill(page: Page): this {
     this.#page = page;
-    this.#missed = [...page.missed];
+    this.#missed = page.missed.map((each) =>
+      this.isWidened ? { ...each, estimated: true } : each,
+    );
     return this;
   }
 

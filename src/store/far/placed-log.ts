@@ -27,6 +27,7 @@ import {
   type Page,
   type Question,
   type ShardSummary,
+  widenToFit,
 } from "./questions.ts";
 import { RecentTtvs } from "./recent.ts";
 
@@ -136,7 +137,10 @@ export class PlacedLog implements ShardSource {
       filter: use.entry.filter.text,
       startUs: use.startUs(this.number),
     }));
-    const question = { kind: "page", afterUs, atUs: span.untilUs, filters } as const;
+    const wider = widenToFit(filters);
+    const asked = wider ?? filters;
+    const question = { kind: "page", afterUs, atUs: span.untilUs, filters: asked } as const;
+    cursor.isWidened = wider !== undefined;
     this.#pages.add({ cursor, fill: () => this.#fill(cursor, question), wake });
     return cursor;
   }

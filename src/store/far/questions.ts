@@ -50,6 +50,25 @@ export function pageBytesOf({ frame, topic, publisher }: DeliverableTtv): number
   return frame.length + topic.length + publisher.length;
 }
 
+/** Of the filters of a question: half of a frame between nodes. */
+const filterBytesMax = 8 * 1024 * 1024;
+/** Its length and its start. */
+const filterOverheadBytes = 11;
+
+/** A few that match all that these do, where they are too much for a question; else undefined. */
+export function widenToFit(filters: readonly PageFilter[]): PageFilter[] | undefined {
+  let sizeBytes = 0;
+  for (const { filter } of filters) sizeBytes += Buffer.byteLength(filter) + filterOverheadBytes;
+  if (sizeBytes <= filterBytesMax) return undefined;
+  const starts = new Map<string, number>();
+  for (const { filter, startUs } of filters) {
+    // No wildcard matches a first level with a dollar.
+    const wider = filter.startsWith("$") ? `${filter.split("/", 1)[0]}/#` : "#";
+    starts.set(wider, Math.min(startUs, starts.get(wider) ?? startUs));
+  }
+  return Array.from(starts, ([filter, startUs]) => ({ filter, startUs }));
+}
+
 const kinds: readonly Question["kind"][] = [
   ...(["barrier", "follow", "page", "fetch"] as const),
   ...(["taken", "result", "facts", "unreleased"] as const),
