@@ -49,6 +49,8 @@ export class RosterMachine implements StateMachine {
   readonly durableIndex = 0;
   roster: Roster = emptyRoster;
   lacksSpace = false;
+  /** Of the last new address: a start that stops short of it would dial the former one. */
+  vitalIndex = 0;
   /** Takes what other nodes say about the roster. */
   onTold: ((from: number, data: Uint8Array) => void) | undefined;
   /** Takes what else they say: every member is one of this group. */
@@ -79,7 +81,9 @@ export class RosterMachine implements StateMachine {
         this.#checkSpoken(version);
         this.#parts.logger.info("cluster.version_in_force", { version, index });
       }
+      const isMoved = command.kind === "moved" && isElsewhere(this.roster, roster, command.node);
       if (roster !== this.roster) await this.#take(roster);
+      if (isMoved) this.vitalIndex = index;
       answers.push(answer);
     }
     return answers;
@@ -166,4 +170,8 @@ export class RosterMachine implements StateMachine {
       await members.admit([{ node, siteId, diskId, name, address, removed: false }]);
     }
   }
+}
+
+function isElsewhere(before: Roster, after: Roster, node: number): boolean {
+  return before.sites.get(node)?.addressNumber !== after.sites.get(node)?.addressNumber;
 }

@@ -72,13 +72,24 @@ export async function takePart(
       }
       if (kind !== undefined && found !== undefined)
         throw kindMixed(kind, roster.roster, found.node);
-      if (site.state === "joining") await roster.change({ kind: "activate", node });
+      if (site.state === "joining") await activate(roster, node);
       if (zone !== "" && zone !== site.zone) await tellZone(roster, { node, zone }, logger);
       return;
     } catch (error) {
       if (!isCodedError(error, "CLUSTER_ROSTER_UNREACHED")) throw error;
       logger.warn("cluster.roster_unreached", { reason: error.message, help: unreachedHelp });
     }
+  }
+}
+
+/** The roster here may be as old as the join, and the site on its way out by now. */
+async function activate(roster: RosterClient, node: number): Promise<void> {
+  try {
+    await roster.change({ kind: "activate", node });
+  } catch (error) {
+    if (!isCodedError(error, "CLUSTER_CHANGE_REFUSED")) throw error;
+    await roster.catchUp();
+    if (roster.roster.sites.get(node)?.state === "left") throw error;
   }
 }
 

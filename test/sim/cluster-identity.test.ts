@@ -145,6 +145,32 @@ test("members that have all moved meet by their lists of peers, and need none be
   await expectWhole(three, a);
 });
 
+test("a start behind `move` does not put former addresses back, with no election since", async () => {
+  const three = await started("put back");
+  const { a, clock } = three;
+  for (const each of three.machines) {
+    each.configured.port = 7500;
+    each.peers = new Map(three.machines.map(({ name }) => [name, { host: name, port: 7500 }]));
+  }
+  await restart(three);
+  // An election, as when leaders are made even, would note how far the roster is committed.
+  await clock.advance(3_000);
+  for (const [at, each] of three.machines.entries()) {
+    await clock.complete(portOf(a, clock).move(at + 1, `${each.name}:7500`, undefined));
+    each.peers = undefined;
+  }
+  await clock.advance(1_000);
+  for (const each of three.machines) each.end("kill");
+  // One after the other: what a start dials before it has applied its roster reaches nobody.
+  for (const each of three.machines) {
+    each.start();
+    await clock.advance(1_000);
+    each.end("kill");
+  }
+  await three.start();
+  await expectWhole(three, a);
+});
+
 test("a wrong address among the peers hides no member, and is told once", async () => {
   const three = await started("stale");
   const { a, c, clock } = three;
@@ -221,4 +247,23 @@ test("a member that has lost the folder of a shard whose log is cut does not sta
   for (const path of stores) await clock.complete(c.kv.destroy(path));
   await clock.complete(c.disk.removeDir(folder));
   expect(await refusalOf(three, c)).toMatchObject({ code: "CLUSTER_STATE_LOST" });
+});
+
+test("a site that has joined starts again while it is evacuated", async () => {
+  const three = await started("joined, and going");
+  const { a, clock, world } = three;
+  const d = new ClusterMachine("d", world);
+  await clock.complete(d.join(() => a.node));
+  // Its snapshot behind this says that it is joining.
+  await clock.complete(portOf(a, clock).move(4, "d:7500", undefined));
+  d.configured.port = 7500;
+  d.clockAheadMs = 60_000;
+  expect(await refusalOf(three, d)).toMatchObject({ code: "CLUSTER_CLOCK_OFF" });
+  d.end("kill");
+  d.clockAheadMs = 0;
+  three.machines.push(d);
+  await three.start();
+  d.end("kill");
+  await clock.complete(nodeOf(a).roster.change({ kind: "evacuate", node: 4 }));
+  expect(await refusalOf(three, d)).toBeUndefined();
 });

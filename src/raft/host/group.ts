@@ -318,7 +318,7 @@ export class Group {
     this.#doubt.tick();
     this.#readBack.tick();
     this.#snapshots.tick();
-    if (this.#snapshots.isDue) this.#autoSnapshot();
+    if (this.#snapshots.isDue(this.machine.vitalIndex)) this.#autoSnapshot();
     this.#host.wake(this);
   }
 

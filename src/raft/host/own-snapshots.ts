@@ -55,10 +55,11 @@ export class OwnSnapshots {
     return this.#host.nowMs() >= this.#notBeforeMs;
   }
 
-  /** Enough was logged since the last one. */
-  get isDue(): boolean {
+  /** Enough was logged since the last one, or that lacks the machine's `vitalIndex`. */
+  isDue(vitalIndex = 0): boolean {
     const { log, settings } = this.#host;
     if (!this.mayBegin) return false;
+    if (vitalIndex > this.index) return true;
     return log.bytesSinceRelease(this.#group) - this.#keptBytes > settings.snapshotLogBytes;
   }
 

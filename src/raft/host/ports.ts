@@ -27,6 +27,11 @@ export interface StateMachine {
   readonly captureVersion?: number;
   /** Highest index in its own durable state; 0 for a machine that lives in memory. */
   readonly durableIndex: number;
+  /**
+   * An applied entry that a start has to apply before it hears of anybody: a snapshot is taken soon.
+   * Of the log it applies only what was committed at the last election.
+   */
+  readonly vitalIndex?: number;
   /** It waits for space on the volume to go on: a leader hands over. */
   readonly lacksSpace?: boolean;
   /** One result an entry, for whoever proposed it. Data are views valid until it resolves. */
