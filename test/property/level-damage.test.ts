@@ -207,3 +207,37 @@ test("a salvage holds a bounded number of keys, and takes each once", async () =
   ).finally(() => vi.unstubAllGlobals());
   expect(taken.sort()).toEqual([...entries].sort());
 });
+
+/** Salvages a write log of these rows, each a batch, with a bit flipped where `placeOf` says. */
+async function salvageFlipped(rows: Record<string, Buffer>, placeOf: (log: Buffer) => number) {
+  const path = await mkdtemp(join(root, "flipped-"));
+  const kv = await driver.open(path);
+  for (const [key, value] of Object.entries(rows)) {
+    const batch = kv.batch();
+    batch.put(Buffer.from(key), value);
+    await batch.write();
+  }
+  await kv.close();
+  const file = join(path, fs.readdirSync(path).find((name) => name.endsWith(".log"))!);
+  const [whole, log] = [fs.readFileSync(file), fs.readFileSync(file)];
+  log[placeOf(log)]! ^= 1;
+  fs.writeFileSync(file, log);
+  const keys: string[] = [];
+  const { isWhole } = await salvageLevel(nodeDisk, path, ({ key }) => void keys.push(`${key}`));
+  return { whole, keys, isWhole };
+}
+
+const row = Buffer.from("value");
+
+test("a rotten length in the last block of a write log is not taken for its torn end", async () => {
+  const found = await salvageFlipped({ a: row, b: row, c: row }, () => 5);
+  expect(found).toMatchObject({ keys: ["b", "c"], isWhole: false });
+});
+
+test("a rotten value that holds a write log gives none of the rows of that one", async () => {
+  const { whole } = await salvageFlipped({ forged: row }, () => 0);
+  const own = Buffer.concat([Buffer.from("rots"), whole]);
+  const flip = (log: Buffer) => log.indexOf("rots");
+  expect((await salvageFlipped({ a: row, own, b: row }, flip)).keys).toEqual(["a", "b"]);
+  expect((await salvageFlipped({ a: row, own }, flip)).keys).toEqual(["a"]);
+});

@@ -93,7 +93,9 @@ function* fragmentsOf(file: Buffer, bad: (offset: number) => void): Generator<Fr
       }
       if (isLast && isTorn(file, at, end)) break;
       bad(at);
-      const next = nextGood(file, at + 1, end);
+      // Where its length holds, nothing is looked for within it: a value may look like a fragment.
+      const isFramed = fragment !== undefined && isBoundary(file, fragment.endOffset, end);
+      const next = nextGood(file, isFramed ? fragment.endOffset : at + 1, end);
       // A bad fragment that ends where a good one or the next block begins is in its place.
       if (fragment !== undefined && fragment.endOffset === (next ?? end)) yield fragment;
       else yield { type: typeLast, bytes: file.subarray(at, at), isGood: false, endOffset: at };
@@ -117,7 +119,14 @@ function isTorn(file: Buffer, at: number, end: number): boolean {
   const type = file[at + 6] as number;
   const size = file.readUInt16LE(at + 4);
   if (type === 0 && size === 0) return nextGood(file, at + 1, end) === undefined;
-  return type >= typeFull && type <= typeLast && at + headerBytes + size > end;
+  if (type < typeFull || type > typeLast || at + headerBytes + size <= end) return false;
+  // Unless it is whole up to the next one, and only its length is rotten.
+  const next = nextGood(file, at + headerBytes, end);
+  return next === undefined || file.readUInt32LE(at) !== masked(crc32c(file, at + 6, next));
+}
+
+function isBoundary(file: Buffer, at: number, end: number): boolean {
+  return at + headerBytes > end || fragmentAt(file, at, end)?.isGood === true;
 }
 
 function nextGood(file: Buffer, from: number, end: number): number | undefined {
