@@ -314,16 +314,15 @@ export class PublishQueue implements StoreWaitOwner {
   #mayWrite(step: Publish): boolean {
     if (this.#isStuck()) return false;
     if (!writes(step)) return true;
-    const plan = step.plan?.retained === "put" ? this.#planOfPut(step) : step.plan;
-    return this.#parts.path.refusalOf(step.message.topic, plan) === undefined;
+    return this.#parts.path.refusalOf(step.message.topic, this.#planOfPut(step)) === undefined;
   }
 
   /**
-   * The plan, where its retained put is made or may still wait for room. Once its time is over it fails
-   * by itself: those behind it may need no row.
+   * The plan, unless it has a retained put that is not made and may wait for room no longer. That one
+   * fails by itself: those behind it may need no row.
    */
   #planOfPut({ plan, isDecided }: Publish): PublishPlan | undefined {
-    return isDecided || (plan?.retained === "put" && this.#wait.restMs > 0) ? plan : undefined;
+    return isDecided || plan?.retained !== "put" || this.#wait.restMs > 0 ? plan : undefined;
   }
 
   #write(step: Publish): void {
@@ -531,7 +530,10 @@ export class PublishQueue implements StoreWaitOwner {
 
   /** For the first message that is held: those behind it wait for it in any case. */
   #awaitStore(): void {
-    this.#wait.begin(this.#steps.firstHeld()?.message.topic ?? "");
+    const { message, plan } = this.#steps.firstHeld() ?? {};
+    // The store says when it takes everything again, and what only deletes passes its quota.
+    const onlyDeletes = plan?.retained === "clear" && plan.append?.keep !== true;
+    this.#wait.begin(onlyDeletes ? undefined : (message?.topic ?? ""));
   }
 
   /** The store takes writes again: what is held goes on, in order. */
@@ -555,7 +557,8 @@ export class PublishQueue implements StoreWaitOwner {
 
   waitEnded(): void {
     const { message, plan, isDecided } = this.#steps.firstHeld() ?? {};
-    const refusal = this.#parts.path.refusalOf(message?.topic ?? "", isDecided ? plan : undefined);
+    const asked = isDecided || plan?.retained === "clear" ? plan : undefined;
+    const refusal = this.#parts.path.refusalOf(message?.topic ?? "", asked);
     if (refusal === undefined) return this.tryAgain();
     this.#givingUp.refuse(this.#steps.listFromHeld(), refusal);
     this.#drain();

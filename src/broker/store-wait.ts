@@ -25,6 +25,7 @@ export class StoreWait {
   #sinceMs: number | undefined;
   #lastFaultMs = 0;
   #isWaiting = false;
+  #topic: string | undefined;
   #cancelWait: Cancel | undefined;
   #cancelDeadline: Cancel | undefined;
 
@@ -66,12 +67,15 @@ export class StoreWait {
     this.#sinceMs = undefined;
   }
 
-  /** Waits until the store takes what is published to `topic`. */
-  begin(topic: string): void {
+  /** Waits until the store takes what is published to `topic`; without one, for a moment. */
+  begin(topic: string | undefined): void {
     const { clock, path } = this.#parts;
-    if (!this.#isWaiting) {
+    // The wait for a topic outlasts its refusal, and its group may stay full while others are not.
+    if (!this.#isWaiting || topic !== this.#topic) {
+      this.#cancelWait?.();
       this.#isWaiting = true;
-      if (path.store.refusalOf(topic) === undefined) {
+      this.#topic = topic;
+      if (topic === undefined || path.store.refusalOf(topic) === undefined) {
         this.#cancelWait = clock.schedule(retryMs, () => this.#owner.tryAgain());
       } else {
         this.#cancelWait = path.store.onceWritable(() => {
@@ -88,6 +92,7 @@ export class StoreWait {
 
   end(): void {
     this.#isWaiting = false;
+    this.#topic = undefined;
     this.#cancelWait?.();
     this.#cancelWait = undefined;
     this.#cancelDeadline?.();

@@ -74,6 +74,7 @@ export type DatabasesParts = {
     of(database: string, asked?: string): Group;
     join(record: DatabaseRecord): Group;
     move(database: OpenDatabase, to: Group): void;
+    rerouted(): void;
   };
   readonly interest: UseTable;
   readonly checkpointer: Checkpointer;
@@ -330,6 +331,7 @@ export class Databases {
     this.routes.set(name, this.isBarred(database) ? [] : topics, shards[0]);
     this.#cut();
     this.#parts.onRerouted(this.#cut);
+    this.#parts.groups.rerouted();
   }
 
   /**
@@ -467,6 +469,7 @@ export class Databases {
     this.#listAnew();
     this.#parts.onClosing(database);
     this.#cut();
+    this.#parts.groups.rerouted();
     for (const { shard } of database.shards) {
       this.#parts.checkpointer.unwatch(shard);
       shard.close(storeErrors.databaseDropped({ database: name }));

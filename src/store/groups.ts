@@ -173,6 +173,11 @@ export class Groups {
     this.#parts.logger.info("store.database_regrouped", fields);
   }
 
+  /** Routes have changed: who waits for a topic does so where it leads now. */
+  rerouted(): void {
+    for (const { gate } of this.#groups.values()) gate.handOver();
+  }
+
   databasesOf(group: Group): readonly OpenDatabase[] {
     return this.#parts.databases().filter((database) => database.group === group);
   }

@@ -4,7 +4,6 @@
 // Invariant: what was counted in and not yet out is counted in the present group, and in no other.
 // What is on disk is left to the group's measurement.
 
-import type { Cancel } from "../base/index.ts";
 import type { Group } from "./group.ts";
 import { entryItemsMax } from "./machine.ts";
 
@@ -49,11 +48,6 @@ export class Membership {
     this.#group.expect(deltaBytes);
   }
 
-  /** As that of the gate, of whichever group the database is in by then. */
-  onceWritable(listener: () => void): Cancel {
-    return this.#group.gate.onceWritable(listener, this);
-  }
-
   /** `measuredBytes`: what its shards took of the disk when they were last asked. */
   moveTo(to: Group, measuredBytes: number): void {
     const from = this.#group;
@@ -63,6 +57,6 @@ export class Membership {
       group.expect(sign * this.#expectedBytes);
       group.regrouped(sign * measuredBytes);
     }
-    from.gate.handOver(this, to.gate);
+    from.gate.handOver();
   }
 }

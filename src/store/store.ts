@@ -447,9 +447,9 @@ export class LocalStore implements Store {
 
   onceWritable(listener: () => void, topic?: string): Cancel {
     if (this.#failure !== undefined) return () => undefined;
-    const databases = this.#databases;
-    const open = topic === undefined ? databases.find(defaultDatabase) : databases.byTopic(topic);
-    return (open?.member ?? this.#homeGroup().gate).onceWritable(listener);
+    const gateOf = () =>
+      (topic === undefined ? this.#homeGroup() : this.#databases.byTopic(topic).group).gate;
+    return gateOf().onceWritable(listener, gateOf);
   }
 
   /** Who says up to where the sessions have everything: asked near a quota. */

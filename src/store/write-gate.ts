@@ -20,7 +20,7 @@ export type WriteGateParts = {
 
 type Waiter = {
   readonly listener: () => void;
-  readonly owner?: object | undefined;
+  readonly gateOf: (() => WriteGate) | undefined;
   gate: WriteGate;
 };
 
@@ -79,22 +79,23 @@ export class WriteGate {
 
   /**
    * Calls back once when appends are taken again; at once when they are. Who goes away cancels: the
-   * gate of a full disk may stay closed for hours.
+   * gate of a full disk may stay closed for hours. `gateOf` is for `handOver`.
    */
-  onceWritable(listener: () => void, owner?: object): Cancel {
+  onceWritable(listener: () => void, gateOf?: () => WriteGate): Cancel {
     if (this.refusal === undefined) {
       listener();
       return () => undefined;
     }
-    const waiter: Waiter = { listener, owner, gate: this };
+    const waiter: Waiter = { listener, gateOf, gate: this };
     this.#admit(waiter);
     return () => waiter.gate.#waiting.delete(waiter);
   }
 
-  /** Those who wait for `owner` do so at another gate from now on. */
-  handOver(owner: object, to: WriteGate): void {
+  /** Those whose appends pass another gate by now wait at that one. */
+  handOver(): void {
     for (const waiter of this.#waiting) {
-      if (waiter.owner === owner && this.#waiting.delete(waiter)) to.#admit(waiter);
+      const to = waiter.gateOf?.() ?? this;
+      if (to !== this && this.#waiting.delete(waiter)) to.#admit(waiter);
     }
   }
 

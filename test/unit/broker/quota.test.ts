@@ -3,8 +3,9 @@
 import { expect, test, vi } from "vitest";
 import { SeededRandom } from "../../../src/base/index.ts";
 import { Group } from "../../../src/store/group.ts";
-import { storeErrors } from "../../../src/store/index.ts";
+import { type LocalStore, storeErrors } from "../../../src/store/index.ts";
 import { Shard } from "../../../src/store/shard.ts";
+import { WriteGate } from "../../../src/store/write-gate.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { type ConnectFields, subscribing } from "../../support/raw-mqtt.ts";
 
@@ -206,4 +207,68 @@ test("beyond the reserve a session comes back with a small will, not with a larg
   expect(first.isClosed).toBe(false);
   expect(await answer("s", { ...durable, ...willOf(4000) })).toEqual(["connack 0x00 present"]);
   expect((await world.connect("c", { cleanStart: true, ...willOf(5000) })).isClosed).toBe(false);
+});
+
+/** `d/#` has a database in a group that is full; a durable session wants `d` and `t`. */
+async function startBesideFull() {
+  const world = await BrokerWorld.start({ group: { name: "small", quotaBytes: 1 } });
+  const store = world.store.inner as LocalStore;
+  const spec = { name: "d", topics: ["d/#"], shards: 1, group: "small" };
+  await world.clock.complete(store.operator.createDatabase(spec));
+  (await world.connect("s", durable)).subscribe("+");
+  const p = await world.connect("p");
+  p.publish("d", "fills");
+  await world.advance();
+  await world.clock.complete(store.checkpoint());
+  await world.advance(2_000);
+  p.take();
+  world.store.refusalOf = store.refusalOf.bind(store) as () => undefined;
+  world.store.onceWritable = store.onceWritable.bind(store);
+  return { world, store, p };
+}
+
+test.each(["altered", "dropped"])(
+  "who waits for a full database goes on when it is %s",
+  async (how) => {
+    const { world, store, p } = await startBesideFull();
+    p.publish("d", "waits", { id: 2 });
+    await world.advance(1_000);
+    expect(p.take()).toEqual([]);
+    await world.clock.complete<unknown>(
+      how === "altered"
+        ? store.operator.alterDatabase("d", { topics: [] })
+        : store.operator.dropDatabase("d", { force: true }),
+    );
+    await world.advance();
+    expect(p.take()).toEqual(["puback #2"]);
+  },
+);
+
+test("who was refused by a full group does not wait for that one when another is busy", async () => {
+  const { world, p } = await startBesideFull();
+  p.publish("d", "refused", { id: 2 });
+  await world.advance(15_100);
+  p.publish("t", "taken", { id: 3 });
+  await world.advance();
+  expect(p.take()).toEqual(["puback #2 0x97", "puback #3"]);
+  const busy = vi.spyOn(WriteGate.prototype, "refusal", "get");
+  busy.mockReturnValue(storeErrors.bufferFull({ limitBytes: 1 }));
+  p.publish("t", "waits", { id: 4 });
+  await world.advance();
+  busy.mockRestore();
+  expect(p.take()).toEqual([]);
+  await world.advance();
+  expect(p.take()).toEqual(["puback #4"]);
+});
+
+test("what clears a retained message waits for a busy store, and not for its quota", async () => {
+  const { world, p } = await startBesideFull();
+  const busy = vi.spyOn(WriteGate.prototype, "refusal", "get");
+  busy.mockReturnValue(storeErrors.bufferFull({ limitBytes: 1 }));
+  p.publish("d/unwanted", "", { id: 2, retain: true });
+  await world.advance();
+  busy.mockRestore();
+  expect(p.take()).toEqual([]);
+  await world.advance(200);
+  expect(p.take()).toEqual(["puback #2 0x10"]);
 });
