@@ -62,7 +62,7 @@ export function cookRun(shard: Shard, parts: CookRunParts): void {
   const places = new Array<Place | undefined>(parts.run.topics.length).fill(undefined);
   for (let from = 0; from < places.length;) {
     const item = new CookedRun(parts, places, from);
-    const refusal = shard.refusal ?? shard.sizeError(item.sizeBytes);
+    const refusal = shard.refusal ?? shard.sizeError(item.sizeBytes + item.lts.patternBytesMax);
     if (refusal === undefined) {
       item.learn();
       item.take();

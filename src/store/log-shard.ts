@@ -193,7 +193,8 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   append(request: AppendRequest, done: AppendDone): void {
     assert(request.evidence === undefined || request.writer === undefined, "two kinds of repeats");
     const item = new CookedAppend(this.#reign, request, done);
-    const refusal = this.shard.refusal ?? this.shard.sizeError(item.sizeBytes);
+    const patternBytes = request.keep ? this.generations.cooking.lts.patternBytesMax : 0;
+    const refusal = this.shard.refusal ?? this.shard.sizeError(item.sizeBytes + patternBytes);
     if (refusal !== undefined) return done(refusal, undefined);
     try {
       if (this.#isRepeat(request, done)) return;

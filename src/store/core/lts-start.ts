@@ -24,6 +24,8 @@ const inheritedShare = 1 / 16;
 /** Of its records. With one more path they are an entry, and the least log takes 1 MiB. */
 const inheritedEntryBytesMax = 768 * 1024;
 
+type KnownStreams = ReadonlyMap<number, { readonly structure: Structure }>;
+
 /** A trie that knows the declared patterns. */
 export function createLts(settings: LtsSettings): Lts {
   const lts = new Lts(settings);
@@ -62,6 +64,36 @@ export function loadLts(settings: LtsSettings, records: Iterable<LtsRecord>): Lt
     throw storeErrors.topicsCorrupt({ reason: error.message }, error);
   }
   return lts;
+}
+
+/**
+ * As `loadLts`. A former release that started on a slab without topics wrote no rows of its patterns:
+ * the declared ones stand in, if they give the `streams` that its generation has counted.
+ */
+export function loadSlabLts(
+  settings: LtsSettings,
+  records: readonly LtsRecord[],
+  streams: KnownStreams,
+): Lts {
+  try {
+    return loadLts(settings, records);
+  } catch (error) {
+    if (!isCodedError(error, "STORE_TOPICS_CORRUPT")) throw error;
+    const implied = records[0] === undefined ? [] : new Lts(settings).addImplied(records[0]);
+    const lts = loadLts(settings, [...implied, ...records]);
+    if (!hasStreams(lts, streams)) throw error;
+    return lts;
+  }
+}
+
+/** True when it has each of them, with that structure. */
+export function hasStreams(lts: Lts, streams: KnownStreams): boolean {
+  const known = new Set(lts.streams);
+  for (const [stream, { structure }] of streams) {
+    if (!known.has(stream)) return false;
+    if (lts.structureOf(stream).join("/") !== structure.join("/")) return false;
+  }
+  return true;
 }
 
 /**

@@ -18,6 +18,7 @@ import {
   splitTopic,
   type TopicFilter,
 } from "../../topic/index.ts";
+import { edgeBytesMax } from "./lts-codec.ts";
 import { learnPath, pathBytes, type Thresholds } from "./lts-learn.ts";
 import {
   dollarCatchAll,
@@ -117,6 +118,16 @@ export class Lts {
   /** Records learned and not applied yet. */
   get pendingCount(): number {
     return this.#pending.length;
+  }
+
+  /** At least what the declared patterns add to the entry of the next topic. */
+  get patternBytesMax(): number {
+    if (!this.#isBlank()) return 0;
+    let sizeBytes = 0;
+    for (const { words } of this.#settings.patterns) {
+      for (const word of words) sizeBytes += edgeBytesMax(word);
+    }
+    return sizeBytes;
   }
 
   /** Changes whenever a plan made before may lack a stream. */
@@ -252,17 +263,17 @@ export class Lts {
     return [...this.#trie.records()];
   }
 
-  /** Adds the declared patterns, and returns their records. REQUIRES: it knows nothing yet. */
+  /** Adds the declared patterns, and returns their records. REQUIRES: it is blank. */
   addPatterns(): LtsRecord[] {
     for (const { words } of this.#settings.patterns) {
       this.addPath(words.at(-1) === "#" ? words.slice(0, -1) : words);
     }
-    return this.records();
+    return this.records().filter(({ kind }) => kind === "edge");
   }
 
   /**
    * A former release began a trie with the patterns, and no entry said so. Adds and returns them
-   * where the first record of a trie builds on nodes that none has brought.
+   * where a record for a blank trie builds on nodes that none has brought.
    */
   addImplied({ kind, node }: LtsRecord): LtsRecord[] {
     const isBuiltOn = kind === "edge" ? node > firstNode : node >= firstNode;
@@ -271,8 +282,8 @@ export class Lts {
 
   /** Adds the edges of a path without a stream. For patterns and inheritance, before any topic. */
   addPath(words: readonly string[]): void {
-    assert(this.streamCount === 0, "paths are declared before the first topic");
     let node = this.#root(words[0]?.startsWith("$") === true);
+    assert(node.streamsWithin === 0, "paths are declared before the first topic");
     for (const word of words) {
       const next = word === "+" ? node.plus : node.children?.get(word);
       node = next ?? this.#add(this.#trie.nextEdge(node, word));
@@ -290,8 +301,9 @@ export class Lts {
     return [this.#root(false), this.#root(true)];
   }
 
+  /** A catch-all does not count: its record does not show whether patterns were implied. */
   #isBlank(): boolean {
-    return this.edgeCount === 0 && this.streamCount === 0;
+    return this.edgeCount === 0;
   }
 
   #learn(words: readonly string[], dollar: boolean, learned: LtsRecord[]): LtsNode {

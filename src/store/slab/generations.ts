@@ -208,6 +208,7 @@ export class Generations {
   depose(): void {
     this.#cooking = undefined;
     this.current.lts.dropPending();
+    this.#prepared?.slab.lts.dropPending();
   }
 
   applyRotate(number: number, timeUs: number, records: readonly LtsRecord[]): void {
@@ -417,7 +418,7 @@ export class Generations {
         this.#parts.slabCounters,
       );
       await stores.cutBack(checkpointUs);
-      const lts = await loadLtsOf(stores, this.#parts.lts());
+      const lts = await this.#loadLts(stores, number);
       const span = { ...freshSpan, generation: number, fromUs, writtenUs: checkpointUs };
       this.#adopt(this.#makeSlab(stores, lts, { ...span, layout }));
     } catch (error) {
@@ -490,7 +491,7 @@ export class Generations {
     const toUs = assertPresent(generation.toUs, "a sealed generation has an end");
     return this.#shelf.open(generation, () => this.#expected(number), {
       make: async (stores) => {
-        const lts = await loadLtsOf(stores, this.#parts.lts());
+        const lts = await this.#loadLts(stores, number);
         const span = { generation: number, fromUs, toUs, writtenUs: toUs, layout };
         return this.#makeSlab(stores, lts, span);
       },
@@ -508,12 +509,16 @@ export class Generations {
     this.#parts.onSetAside();
   }
 
+  #loadLts(stores: SlabStores, number: number): Promise<Lts> {
+    return loadLtsOf(stores, this.#parts.lts(), this.#table.find(number));
+  }
+
   #makeSlab(stores: SlabStores, lts: Lts, span: LogSlabSpan): LogSlab {
     const { reader, logger, phase, onMemory, openSlabs, kv, room } = this.#parts;
     const handedOn = { stores, lts, reader, logger, phase, clock: kv.clock };
     const slab: LogSlab = new LogSlab(
       {
-        loadLts: () => loadLtsOf(stores, this.#parts.lts()),
+        loadLts: () => this.#loadLts(stores, span.generation),
         ...handedOn,
         mayWrite: (isAwaited) => {
           if (room.mayWrite(isAwaited)) return true;

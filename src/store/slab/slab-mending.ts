@@ -11,7 +11,7 @@ import { isCodedError } from "../../base/index.ts";
 import { firstAfter } from "../core/by-time.ts";
 import type { Generation } from "../core/generations.ts";
 import { type Lts, ltsSettingsDefault } from "../core/lts.ts";
-import { loadLts, rebuildRecords } from "../core/lts-start.ts";
+import { hasStreams, loadLts, rebuildRecords } from "../core/lts-start.ts";
 import type { LtsRecord } from "../core/lts-trie.ts";
 import type { DurableKv } from "../durable-kv.ts";
 import { decodeBlock } from "../layout/block.ts";
@@ -193,12 +193,7 @@ function loadWhole(records: readonly LtsRecord[], generation: Generation): Lts |
     if (!isCodedError(error, "STORE_TOPICS_CORRUPT")) throw error;
     return undefined;
   }
-  const known = new Set(lts.streams);
-  for (const [stream, { structure }] of generation.streams) {
-    if (!known.has(stream)) return undefined;
-    if (lts.structureOf(stream).join("/") !== structure.join("/")) return undefined;
-  }
-  return lts;
+  return hasStreams(lts, generation.streams) ? lts : undefined;
 }
 
 // -------------------------------------------------------------- from the log

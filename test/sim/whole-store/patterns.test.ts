@@ -63,3 +63,13 @@ test("what a generation inherits fits the least entry of a log, however long its
   await m.clock.complete(store.rotate());
   await fill(m, store);
 });
+
+test("a first message that leaves its entry no room for the patterns is refused", async () => {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1 }, log: { recordBytesMax: 2 ** 20 } });
+  const { store } = await boot(m, [`${"long".repeat(500)}/+`]);
+  const large = () =>
+    m.clock.complete(append(store, appendRequest("t", "x".repeat(2 ** 20 - 999))));
+  await expect(large()).rejects.toMatchObject({ code: "STORE_ENTRY_TOO_LARGE" });
+  await fill(m, store);
+  await large();
+});

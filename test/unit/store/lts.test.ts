@@ -7,7 +7,7 @@ import {
   readLtsRecords,
   writeLtsRecords,
 } from "../../../src/store/core/lts-codec.ts";
-import { createLts, inheritLts, loadLts } from "../../../src/store/core/lts-start.ts";
+import { createLts, inheritLts, loadLts, loadSlabLts } from "../../../src/store/core/lts-start.ts";
 import type { LtsRecord } from "../../../src/store/core/lts-trie.ts";
 import { parseTopicFilter } from "../../../src/topic/index.ts";
 import { amount } from "../../support/amount.ts";
@@ -449,3 +449,42 @@ test.each(["metrics/one", "orders"])(
     expect(replica.records()).toEqual(former.records());
   },
 );
+
+describe("a former release whose first topic went to a catch-all", () => {
+  const patterns = [parseTopicFilter("metrics/+")];
+  const settings = { ...ltsSettingsDefault, bytesMax: 65_536, patterns };
+  const begin = () => {
+    const [former, present] = [createLts(settings), loadLts(settings, [])];
+    const first: LtsRecord[] = [];
+    former.place(`$${"/".repeat(300)}`, first);
+    expect(first).toHaveLength(1);
+    expect(present.addImplied(first[0]!)).toEqual([]);
+    for (const lts of [former, present]) lts.apply(first);
+    return { former, present, learned: [] as LtsRecord[] };
+  };
+
+  test("is followed where it builds on the patterns later", () => {
+    const { former, present, learned } = begin();
+    former.place("metrics/one", learned);
+    expect(present.addImplied(learned[0]!).map(({ kind }) => kind)).toEqual(["edge", "edge"]);
+    present.apply(learned);
+    expect(present.records()).toEqual(former.records());
+  });
+
+  test("can follow what is learned here later", () => {
+    const { former, present, learned } = begin();
+    present.place("orders", learned);
+    former.apply(learned);
+    expect(former.records()).toEqual(present.records());
+  });
+});
+
+test("rows of a former release that lack its patterns are read under those, and no others", () => {
+  const under = (text: string) => ({ ...ltsSettingsDefault, patterns: [parseTopicFilter(text)] });
+  const former = createLts(under("metrics/+"));
+  const rows: LtsRecord[] = [];
+  const { stream } = former.place("metrics/one/cpu", rows);
+  const streams = new Map([[stream, former.originOf(stream)]]);
+  expect(loadSlabLts(under("metrics/+"), rows, streams).records()).toEqual(former.records());
+  expect(() => loadSlabLts(under("orders/+"), rows, streams)).toThrow("contradict themselves");
+});
