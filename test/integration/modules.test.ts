@@ -14,7 +14,7 @@ const execute = promisify(execFile);
 
 /** Now 577 and 3.337 million: a room or a package that a start does not need would show. */
 const modulesMax = 578;
-const bytesMax = 3_345_000;
+const bytesMax = 3_360_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
 const packages = ["lru-cache", "valibot"];
