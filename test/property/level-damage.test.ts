@@ -241,3 +241,9 @@ test("a rotten value that holds a write log gives none of the rows of that one",
   expect((await salvageFlipped({ a: row, own, b: row }, flip)).keys).toEqual(["a", "b"]);
   expect((await salvageFlipped({ a: row, own }, flip)).keys).toEqual(["a"]);
 });
+
+test("a rotten length that ends where a later record begins costs no row between", async () => {
+  // The record of b has the 256 bytes that the flip adds.
+  const found = await salvageFlipped({ a: row, b: Buffer.alloc(232), c: row }, () => 5);
+  expect(found).toMatchObject({ keys: ["b", "c"], isWhole: false });
+});

@@ -94,7 +94,10 @@ function* fragmentsOf(file: Buffer, bad: (offset: number) => void): Generator<Fr
       if (isLast && isTorn(file, at, end)) break;
       bad(at);
       // Where its length holds, nothing is looked for within it: a value may look like a fragment.
-      const isFramed = fragment !== undefined && isBoundary(file, fragment.endOffset, end);
+      const isFramed =
+        fragment !== undefined &&
+        isBoundary(file, fragment.endOffset, end) &&
+        !hasRottenLength(file, at, end);
       const next = nextGood(file, isFramed ? fragment.endOffset : at + 1, end);
       // A bad fragment that ends where a good one or the next block begins is in its place.
       if (fragment !== undefined && fragment.endOffset === (next ?? end)) yield fragment;
@@ -120,9 +123,13 @@ function isTorn(file: Buffer, at: number, end: number): boolean {
   const size = file.readUInt16LE(at + 4);
   if (type === 0 && size === 0) return nextGood(file, at + 1, end) === undefined;
   if (type < typeFull || type > typeLast || at + headerBytes + size <= end) return false;
-  // Unless it is whole up to the next one, and only its length is rotten.
+  return !hasRottenLength(file, at, end);
+}
+
+/** Of a bad fragment: its checksum holds up to the next good one. */
+function hasRottenLength(file: Buffer, at: number, end: number): boolean {
   const next = nextGood(file, at + headerBytes, end);
-  return next === undefined || file.readUInt32LE(at) !== masked(crc32c(file, at + 6, next));
+  return next !== undefined && file.readUInt32LE(at) === masked(crc32c(file, at + 6, next));
 }
 
 function isBoundary(file: Buffer, at: number, end: number): boolean {
