@@ -531,9 +531,9 @@ export class PublishQueue implements StoreWaitOwner {
   /** For the first message that is held: those behind it wait for it in any case. */
   #awaitStore(): void {
     const { message, plan } = this.#steps.firstHeld() ?? {};
+    this.#wait.begin(message?.topic ?? "");
     // The store says when it takes everything again, and what only deletes passes its quota.
-    const onlyDeletes = plan?.retained === "clear" && plan.append?.keep !== true;
-    this.#wait.begin(onlyDeletes ? undefined : (message?.topic ?? ""));
+    if (plan?.retained === "clear" && plan.append?.keep !== true) this.#wait.retrySoon();
   }
 
   /** The store takes writes again: what is held goes on, in order. */

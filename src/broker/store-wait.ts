@@ -27,6 +27,7 @@ export class StoreWait {
   #isWaiting = false;
   #topic: string | undefined;
   #cancelWait: Cancel | undefined;
+  #cancelRetry: Cancel | undefined;
   #cancelDeadline: Cancel | undefined;
 
   constructor(
@@ -67,15 +68,15 @@ export class StoreWait {
     this.#sinceMs = undefined;
   }
 
-  /** Waits until the store takes what is published to `topic`; without one, for a moment. */
-  begin(topic: string | undefined): void {
+  /** Waits until the store takes what is published to `topic`. */
+  begin(topic: string): void {
     const { clock, path } = this.#parts;
     // The wait for a topic outlasts its refusal, and its group may stay full while others are not.
     if (!this.#isWaiting || topic !== this.#topic) {
       this.#cancelWait?.();
       this.#isWaiting = true;
       this.#topic = topic;
-      if (topic === undefined || path.store.refusalOf(topic) === undefined) {
+      if (path.store.refusalOf(topic) === undefined) {
         this.#cancelWait = clock.schedule(retryMs, () => this.#owner.tryAgain());
       } else {
         this.#cancelWait = path.store.onceWritable(() => {
@@ -86,8 +87,15 @@ export class StoreWait {
     }
     this.#cancelDeadline ??= clock.schedule(this.restMs, () => {
       this.#cancelDeadline = undefined;
+      // It would end the wait, which has to see the store open for the time to begin anew.
+      this.#stopRetry();
       this.#owner.waitEnded();
     });
+  }
+
+  /** Also in a moment, whether or not the store has opened. REQUIRES: `begin`. */
+  retrySoon(): void {
+    this.#cancelRetry ??= this.#parts.clock.schedule(retryMs, () => this.#owner.tryAgain());
   }
 
   end(): void {
@@ -97,5 +105,11 @@ export class StoreWait {
     this.#cancelWait = undefined;
     this.#cancelDeadline?.();
     this.#cancelDeadline = undefined;
+    this.#stopRetry();
+  }
+
+  #stopRetry(): void {
+    this.#cancelRetry?.();
+    this.#cancelRetry = undefined;
   }
 }

@@ -272,3 +272,18 @@ test("what clears a retained message waits for a busy store, and not for its quo
   await world.advance(200);
   expect(p.take()).toEqual(["puback #2 0x10"]);
 });
+
+test("who was refused a retained clear may wait anew in the next outage", async () => {
+  const { world, p } = await startBesideFull();
+  const answersOver = async (outageMs: number, id: number) => {
+    const busy = vi.spyOn(WriteGate.prototype, "refusal", "get");
+    busy.mockReturnValue(storeErrors.bufferFull({ limitBytes: 1 }));
+    p.publish("u/nwanted", "", { id, retain: true });
+    await world.advance(outageMs);
+    busy.mockRestore();
+    await world.advance(200);
+    return p.take();
+  };
+  expect(await answersOver(15_500, 2)).toEqual([expect.stringMatching(/^puback #2 0x[89]/)]);
+  expect(await answersOver(200, 3)).toEqual(["puback #3 0x10"]);
+});
