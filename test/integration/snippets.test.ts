@@ -59,9 +59,6 @@ const pages: readonly Page[] = [
       {
         name: "a broker in memory",
         blocks: [0],
-        after: `
-console.log((await broker.retained("greeting")).payload.toString());
-await broker.close();`,
         says: "hello\n",
       },
       {

@@ -19,7 +19,7 @@ export const exportCommand: Command = askCommand({
     { flags: "--from <time>", doc: "1h, 7d or 2026-01-31T12:00:00Z" },
     { flags: "--to <time>", doc: "the same; now, when it is not given" },
     { flags: "--database <name>", doc: "only this database" },
-    { flags: "--out <file>", doc: "where to; it must not be there yet" },
+    { flags: "--out <file>", doc: "a new file; needed without --background" },
     { flags: "--task <id>", doc: "fetch what an export has written, instead of a new one" },
     { flags: "--background", doc: "do not wait; fetch it later with --task" },
   ],
