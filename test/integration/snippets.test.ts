@@ -59,6 +59,7 @@ const pages: readonly Page[] = [
       {
         name: "a broker in memory",
         blocks: [0],
+        after: "",
         says: "hello\n",
       },
       {
