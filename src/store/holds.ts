@@ -47,11 +47,11 @@ export class HoldTable {
     return [...new Set(holds.map((hold) => hold.name))];
   }
 
-  /** It keeps from now on, until `applied` settles. */
-  async expect(name: string, afterUs: number, applied: Promise<unknown>): Promise<void> {
+  /** It keeps from now on. Returns what is to be called once it is applied, or has failed. */
+  expect(name: string, afterUs: number): () => void {
     const hold = { name, afterUs };
     this.#coming.add(hold);
-    await applied.finally(() => this.#coming.delete(hold));
+    return () => void this.#coming.delete(hold);
   }
 
   /** @throws STORE_LIMIT_REACHED. */

@@ -218,8 +218,11 @@ export class LedLog implements LogReplica {
           break;
         case "hold":
           log.holds.checkRoom(request.name);
-          this.#cook(logItemKind.hold, request.name, (to) =>
-            writeHold(to, request.name, request.afterUs),
+          this.#cook(
+            logItemKind.hold,
+            request.name,
+            (to) => writeHold(to, request.name, request.afterUs),
+            log.holds.expect(request.name, request.afterUs),
           );
           break;
         case "release_hold":
@@ -238,8 +241,8 @@ export class LedLog implements LogReplica {
     throw storeErrors.ownerFenced({ publisher });
   }
 
-  #cook(kind: number, name: string, encode: Item["encode"]): void {
-    const item = { kind, sizeBytes: namesBytesMax(name), done: () => undefined, encode };
+  #cook(kind: number, name: string, encode: Item["encode"], done = (): void => undefined): void {
+    const item = { kind, sizeBytes: namesBytesMax(name), done, encode };
     this.#log.shard.cook(this.#log.stamping.wrap(item));
   }
 }

@@ -344,7 +344,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
     this.holds.checkRoom(name);
     const encode = (writer: ByteWriter): void => writeHold(writer, name, afterUs);
     const item = { kind: logItemKind.hold, sizeBytes: namesBytesMax(name), encode };
-    await this.holds.expect(name, afterUs, this.#commit(item));
+    await this.#commit(item).finally(this.holds.expect(name, afterUs));
   }
 
   async releaseHold(name: string): Promise<void> {
