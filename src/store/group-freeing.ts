@@ -128,16 +128,26 @@ export class GroupFreeing {
     if (group.logBytes <= group.quotaBytes * logQuotaShare) return;
     // The checkpoint would wait for room, and keep its shard from the drops that make it.
     if (this.#parts.room.isShort) return;
-    const pin = log.pinnedBy();
-    // Spare segments count too, and only writes would use them up.
-    const spareBytes = group.logBytes - (pin?.bytes ?? 0);
-    if (spareBytes > group.quotaBytes * spareQuotaShare) {
-      await this.#errands.run(trimming, () => log.trim());
-    }
     const shards = groups.flatMap((each) => shardsOf(each));
-    const pinning = shards.find(({ shard }) => shard.number === pin?.shard)?.shard;
-    if (pinning === undefined || !pinning.isDirty || pinning.failure !== undefined) return;
-    await this.#checkpoint(pinning);
+    const left = new Map(shards.map(({ shard }) => [shard.number, shard]));
+    await this.#trimLog(group);
+    // On while much of it is empty: a segment may have been made for a larger quota.
+    do {
+      const pinning = left.get(log.pinnedBy()?.shard ?? -1);
+      if (pinning === undefined || !pinning.isDirty || pinning.failure !== undefined) return;
+      left.delete(pinning.number);
+      if (!(await this.#checkpoint(pinning))) return;
+      await this.#trimLog(group);
+    } while (this.#hasMuchSpare(group));
+  }
+
+  /** Spare segments count too, and only writes would use them up. Waits for those that go. */
+  async #trimLog(group: Group): Promise<void> {
+    if (this.#hasMuchSpare(group)) await this.#errands.run(trimming, () => this.#parts.log.trim());
+  }
+
+  #hasMuchSpare({ logBytes, quotaBytes }: Group): boolean {
+    return logBytes - (this.#parts.log.pinnedBy()?.bytes ?? 0) > quotaBytes * spareQuotaShare;
   }
 
   #isLogLong({ logBytes, quotaBytes }: Group): boolean {
