@@ -136,7 +136,11 @@ export class Overload {
     let seen = this.#level;
     if (above > seen) seen = above;
     else if (below < seen) seen = below;
-    this.#looks = seen === this.#seen ? this.#looks + 1 : 1;
+    // Looks that point the same way count together, for the nearest level that they name.
+    const way = Math.sign(seen - this.#level);
+    const isSameWay = way === Math.sign(this.#seen - this.#level);
+    this.#looks = isSameWay ? this.#looks + 1 : 1;
+    if (isSameWay && way * seen > way * this.#seen) seen = this.#seen;
     this.#seen = seen;
     if (seen === this.#level) return;
     if (this.#looks < (seen > this.#level ? looksToEnter : looksToLeave)) return;

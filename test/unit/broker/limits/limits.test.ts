@@ -140,6 +140,39 @@ describe("overload", () => {
     expect(levels).toEqual([2, 0]);
   });
 
+  /** Each look comes so much late. */
+  function levelsAt(lagsMs: readonly number[]): number[] {
+    const levels: number[] = [];
+    let [nowMs, look] = [0, (): void => undefined];
+    const clock = Object.assign(new SimClock(), {
+      elapsedMs: () => nowMs,
+      schedule: (waitMs: number, task: () => void) => {
+        look = () => {
+          nowMs += waitMs;
+          task();
+        };
+        return () => undefined;
+      },
+    });
+    const gauges = { residentBytes: () => 0, usedBytes: () => 0, kept: () => undefined };
+    const settings = { lagMsMax: 500, memoryBytesMax: Infinity };
+    new Overload(settings, clock, gauges, (level) => levels.push(level)).start();
+    for (const lagMs of lagsMs) {
+      nowMs += lagMs;
+      look();
+    }
+    return levels;
+  }
+
+  test("a lag that wavers between two levels reaches the lower one", () => {
+    expect(levelsAt([600, 1100, 600, 1100, 600, 1100])).toEqual([1]);
+    expect(levelsAt([1100, 0, 1100, 0])).toEqual([]);
+  });
+
+  test("QoS 0 is taken again where the lag wavers below half of its bound", () => {
+    expect(levelsAt([1100, 1100, 0, 0, 300, 0, 0, 300, 0, 0, 300])).toEqual([2, 1]);
+  });
+
   test("memory above the bound sheds connections, a tenth more QoS 0, and it recovers", async () => {
     const { clock, levels, overload, use } = world();
     use(1050);
