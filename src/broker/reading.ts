@@ -413,7 +413,11 @@ export class Reading
     portions.count(messages);
     this.#ackCredit = Math.max(0, this.#ackCredit - messages);
     if (!traffic.isLimited) return;
-    const waitMs = traffic.charge(messages, sizeBytes, clock.elapsedMs());
+    // Acks and pings wait for nobody's messages. A newcomer does: it may come anew for each.
+    const waitMs =
+      messages === 0 && this.#owner.accepted !== undefined
+        ? traffic.chargeBytes(sizeBytes, clock.elapsedMs())
+        : traffic.charge(messages, sizeBytes, clock.elapsedMs());
     if (waitMs === 0 || this.#isTooFast || this.#owner.hasEnded()) return;
     this.#isTooFast = true;
     counters.ratePauses++;

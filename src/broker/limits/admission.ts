@@ -86,6 +86,8 @@ export class Admission {
   readonly #counters: BrokerCounters;
   readonly #overload: Pick<Overload, "level">;
   readonly #addresses = new Map<string, Address>();
+  /** Those without a connection, for what they owe their rates of messages and bytes. */
+  readonly #absent: Lru<Address> = createLru<Address>(ratesMax, () => 1);
   readonly #addressRates: Lru<Rate> = createLru<Rate>(ratesMax, () => 1);
   readonly #listenerCounts = new Map<string, number>();
   readonly #listenerRates = new Map<string, Rate>();
@@ -192,14 +194,15 @@ export class Admission {
     this.#connections--;
     this.#listenerCounts.set(listener, (this.#listenerCounts.get(listener) ?? 1) - 1);
     if (address === undefined) return;
-    address.connections--;
-    if (address.connections === 0) this.#addresses.delete(address.key);
+    if (--address.connections > 0) return;
+    this.#addresses.delete(address.key);
+    if ((address.messages ?? address.bytes) !== undefined) this.#absent.set(address.key, address);
   };
 
   #addressOf(key: string, nowMs: number): Address {
     const known = this.#addresses.get(key);
     if (known !== undefined) return known;
-    const address = new Address(key, this.#settings, nowMs);
+    const address = this.#absent.get(key) ?? new Address(key, this.#settings, nowMs);
     this.#addresses.set(key, address);
     return address;
   }

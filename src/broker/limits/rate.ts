@@ -63,8 +63,14 @@ export class Traffic {
 
   /** How long the client is not to be read. */
   charge(messages: number, bytes: number, nowMs: number): number {
-    let waitMs = 0;
+    let waitMs = this.chargeBytes(bytes, nowMs);
     for (const rate of this.#messages) waitMs = Math.max(waitMs, rate.charge(messages, nowMs));
+    return waitMs;
+  }
+
+  /** The same, whatever is owed for messages. */
+  chargeBytes(bytes: number, nowMs: number): number {
+    let waitMs = 0;
     for (const rate of this.#bytes) waitMs = Math.max(waitMs, rate.charge(bytes, nowMs));
     return waitMs;
   }

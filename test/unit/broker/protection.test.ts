@@ -72,6 +72,37 @@ describe("rates", () => {
     },
   );
 
+  test("who only acks and pings does not wait for the messages of others", async () => {
+    const world = await BrokerWorld.start({ settings: { messagesPerS: 10 } });
+    const reader = await world.connect("reader");
+    const p = await world.connect("p");
+    p.say(...Array.from({ length: 100 }, () => publishing("t", "x", { qos: 0 })));
+    await world.advance(10);
+    for (let n = 0; n < 3; n++) {
+      reader.say({ type: "pingreq" });
+      await world.advance(10);
+      expect(reader.take()).toEqual(["pingresp"]);
+    }
+  });
+
+  test.each([{ messagesPerSPerAddress: 10 }, { bytesPerSPerAddress: 1000 }, { messagesPerS: 10 }])(
+    "a rate holds for who connects anew for each message: %j",
+    async (settings) => {
+      const world = await BrokerWorld.start({ settings });
+      const beganMs = world.clock.elapsedMs();
+      for (let n = 0; n < 40; n++) {
+        const client = await world.dial("one");
+        client.connect("p");
+        while (client.take().length === 0) await world.advance(1);
+        const goodbye = { type: "disconnect", reasonCode: 0, properties: {} } as const;
+        client.say(publishing("t", "x".repeat(100), { qos: 0 }), goodbye);
+        while (!client.isClosed) await world.advance(1);
+        await world.advance(5);
+      }
+      expect(world.clock.elapsedMs() - beganMs).toBeGreaterThan(2500);
+    },
+  );
+
   test("new connections beyond their rate are closed, per address, listener and in total", async () => {
     for (const options of [
       { settings: { connectsPerS: 2 } },
