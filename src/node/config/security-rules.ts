@@ -60,6 +60,9 @@ function checkListener(
   if ((type === "ws" || type === "wss") && !path.startsWith("/")) {
     report(at("path"), `${quote(path)} does not begin with /`);
   }
+  if ((type === "tcp" || type === "tls") && path !== "/mqtt") {
+    report(at("path"), `is not used: a ${type} listener has none; set type to unix, ws or wss`);
+  }
   if (type === "tls" || type === "wss") {
     for (const key of ["cert", "key"] as const) {
       if (tls[key] === "") report(at(`tls.${key}`), `is missing: a ${type} listener needs both`);
@@ -67,6 +70,16 @@ function checkListener(
     if (tls.clientCertificate !== "none" && tls.clientCa === "") {
       report(at("tls.clientCa"), "is missing: against what are clients' certificates checked?");
     }
+    if (tls.clientCertificate === "none" && tls.clientCa !== "") {
+      report(at("tls.clientCa"), "is not used: set tls.clientCertificate to required or optional");
+    }
+  } else {
+    // Whoever gives certificates believes that they guard it.
+    const fault = `is not used: a ${type} listener speaks in the clear; set type to tls or wss`;
+    for (const key of ["cert", "key", "clientCa"] as const) {
+      if (tls[key] !== "") report(at(`tls.${key}`), fault);
+    }
+    if (tls.clientCertificate !== "none") report(at("tls.clientCertificate"), fault);
   }
   for (const text of proxyFrom) {
     if (networkOf(text) !== undefined) continue;

@@ -53,7 +53,8 @@ describe("doctor looks at certificates", () => {
   const examined = (cert: string, key: string, nowMs: number, ca?: string) =>
     withTemporaryFolder(async (folder) => {
       const own = { cert: join(folder, "c.pem"), key: join(folder, "k.pem") };
-      const tls = { ...own, ...(ca !== undefined && { clientCa: join(folder, "ca.pem") }) };
+      const clients = { clientCa: join(folder, "ca.pem"), clientCertificate: "optional" };
+      const tls = { ...own, ...(ca !== undefined && clients) };
       writeFileSync(own.cert, cert);
       writeFileSync(own.key, key);
       if (ca !== undefined) writeFileSync(join(folder, "ca.pem"), ca);

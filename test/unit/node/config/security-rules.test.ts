@@ -107,3 +107,13 @@ test("what only looks like loopback is a network like any other", () => {
   ];
   expect(others.filter(isLoopback)).toEqual([]);
 });
+
+test.each([
+  [{ tls: pair }, "l.tls.cert: is not used: a tcp listener speaks in the clear; set type to tls"],
+  [{ type: "ws", tls: pair }, "l.tls.key: is not used: a ws listener speaks in the clear"],
+  [{ tls: { clientCertificate: "required" } }, "l.tls.clientCertificate: is not used"],
+  [{ type: "tls", tls: { ...pair, clientCa: "ca.pem" } }, "l.tls.clientCa: is not used"],
+  [{ path: "/run/mqtt.sock" }, "l.path: is not used"],
+])("what should guard a listener is never passed over: %j", (l, fault) => {
+  expect(faultOf({ listeners: { l } })).toContain(fault);
+});
