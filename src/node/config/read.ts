@@ -193,8 +193,8 @@ function readField(layer: Layer, faults: Fault[], input: FieldInput): void {
   }
 }
 
-// The source line of a secret's fault is cut where the secret begins.
-function masked(place: Place): Place {
+/** The source line of a secret's fault is cut where the secret begins. */
+export function masked(place: Place): Place {
   if (place.kind !== "file") return place;
   return { ...place, lineText: `${place.lineText.slice(0, place.column - 1)}********`, length: 8 };
 }

@@ -6,6 +6,7 @@ import { checkCluster } from "./cluster-rules.ts";
 import type { Fault } from "./fault.ts";
 import { quote } from "./fault.ts";
 import type { Settings } from "./keys.ts";
+import { masked } from "./read.ts";
 import type { Effective } from "./resolve.ts";
 import { parseRootThresholds } from "./root-thresholds.ts";
 import { checkSecurity, type Report } from "./security-rules.ts";
@@ -16,7 +17,9 @@ export function checkRules(
   faults: Fault[],
 ): void {
   const report: Report = (path, message) => {
-    const place = effective.get(path)?.place ?? { kind: "default" };
+    const leaf = effective.get(path);
+    const written = leaf?.place ?? { kind: "default" };
+    const place = leaf?.field.kind === "secret" ? masked(written) : written;
     faults.push({ code: "CONFIG_COMBINATION_INVALID", place, path, message });
   };
   checkSecurity(settings, report);

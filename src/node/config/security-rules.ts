@@ -32,6 +32,24 @@ export function checkSecurity(settings: Settings, report: Report): void {
   }
   checkChain(settings, settings.authentication.chain, "authentication.chain", report);
   checkAuthorization(settings, report);
+  const { chain, passwordFile, jwt, http } = settings.authentication;
+  if (chain.length > 0) return;
+  for (const [method, key, value] of [
+    ["password_file", "passwordFile", passwordFile],
+    ["http", "http.url", http.url],
+    ["jwt", "jwt.jwksUrl", jwt.jwksUrl],
+    ["jwt", "jwt.jwksFile", jwt.jwksFile],
+    ["jwt", "jwt.secret", jwt.secret],
+  ] as const) {
+    // Whoever gives users believes that nobody else gets in.
+    if (value === "" || Object.values(settings.listeners).some(hasChain)) continue;
+    const fault = `is not used, and everybody may enter: add ${method} to authentication.chain`;
+    report(`authentication.${key}`, fault);
+  }
+}
+
+function hasChain({ authentication }: ListenerSettings): boolean {
+  return authentication.length > 0;
 }
 
 function checkAddresses(settings: Settings, report: Report): void {

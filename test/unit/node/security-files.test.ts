@@ -61,7 +61,7 @@ test("a configuration file is secret when a secret stands in it", () => {
       environment: { FLAGSTONE__AUTHENTICATION__HTTP__BEARER: "word" },
     });
   expect(secretFilesOf(configOf("authentication: {hashingMax: 3}\n"))).toEqual([]);
-  const held = configOf(`authentication: {jwt: {secret: ${secret}}}\n`);
+  const held = configOf(`authentication: {chain: [users], jwt: {secret: ${secret}}}\n`);
   expect(secretFilesOf(held)).toEqual(["flagstone.yaml"]);
 });
 

@@ -297,5 +297,7 @@ test.each([
 
 test("a URL that only looks as if it named a user is good", () => {
   const url = "https://auth.example/login?as=a@b";
-  expect(faultsOfFile(`authentication:\n  http: {url: "${url}"}\n`)).toBe("no fault");
+  expect(faultsOfFile(`authentication:\n  chain: [http]\n  http: {url: "${url}"}\n`)).toBe(
+    "no fault",
+  );
 });

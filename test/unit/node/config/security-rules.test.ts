@@ -1,6 +1,6 @@
 import { expect, test } from "vitest";
 import { isCodedError } from "../../../../src/base/index.ts";
-import { createSettings } from "../../../../src/node/config/config.ts";
+import { createSettings, readConfig } from "../../../../src/node/config/config.ts";
 import { isLoopback, networkOf } from "../../../../src/node/config/security-rules.ts";
 
 function faultOf(input: object): string {
@@ -116,4 +116,27 @@ test.each([
   [{ path: "/run/mqtt.sock" }, "l.path: is not used"],
 ])("what should guard a listener is never passed over: %j", (l, fault) => {
   expect(faultOf({ listeners: { l } })).toContain(fault);
+});
+
+test.each([
+  ["passwordFile", "password_file", { passwordFile: "users.txt" }],
+  ["http.url", "http", { http: { url: "https://auth.example/" } }],
+  ["jwt.jwksUrl", "jwt", { jwt: { jwksUrl: "https://auth.example/" } }],
+  ["jwt.jwksFile", "jwt", { jwt: { jwksFile: "keys.json" } }],
+  ["jwt.secret", "jwt", { jwt: { secret: "s".repeat(32), algorithms: ["HS256"] } }],
+])("%s without any chain does not leave the door open", (key, method, authentication) => {
+  const fault = faultOf({ authentication });
+  expect(fault).toContain(`authentication.${key}: is not used, and everybody may enter`);
+  const listeners = { local: {}, other: { port: 1884, authentication: [method] } };
+  expect(faultOf({ authentication, listeners })).toBe("no fault");
+  const chain = ["anonymous"];
+  expect(faultOf({ authentication: { ...authentication, chain } })).toBe("no fault");
+});
+
+test("a secret that is not used is not shown", () => {
+  const secret = "s".repeat(32);
+  const bytes = Buffer.from(`authentication:\n  jwt:\n    secret:\n      ${secret}\n`);
+  const read = () => readConfig({ file: { name: "f.yaml", bytes } });
+  expect(read).toThrow("is not used");
+  expect(read).not.toThrow(/ssss/);
 });
