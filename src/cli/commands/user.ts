@@ -1,23 +1,28 @@
 // `flagstone user add|passwd|rm|list`: users of a password file with `--file`, without a node, which
 // takes the file at its next reload (SIGHUP); without it users in a node's store (`user-node.ts`).
 //
-// The file is written beside itself and renamed: a reader finds the old one or the new one. A new file
+// The file is written beside itself and renamed: a reader finds the old one or the new one. The one
+// beside it is the lock as well, under which the old one is read: no change undoes another. A new file
 // has mode 0600; a known one keeps its group's right to read it and, by root, its owner, so that the
 // broker can go on reading it. Nobody else can.
 // Passwords come from standard input, never from the command line, which other users can see.
 
-import { randomBytes } from "node:crypto";
 import {
-  chmodSync,
-  chownSync,
+  closeSync,
   existsSync,
+  fchmodSync,
+  fchownSync,
+  fsyncSync,
+  openSync,
   readFileSync,
+  realpathSync,
   renameSync,
+  rmSync,
   statSync,
   writeFileSync,
 } from "node:fs";
 import type { Readable } from "node:stream";
-import { systemRandom, toError } from "../../base/index.ts";
+import { sleep, systemRandom, toError } from "../../base/index.ts";
 import {
   editPasswordFile,
   parsePasswordFile,
@@ -74,10 +79,12 @@ const rm: Command = {
   examples: ["user rm alice --file users.txt", "user rm meter"],
   run: async (input) => {
     if (!input.options.has("file")) return removeUser(input, nameOf(input));
-    const { path, users, text } = open(input);
     const user = nameOf(input);
-    if (!users.has(user)) throw cliErrors.usage({ reason: `no user ${quoted(user)} in ${path}` });
-    save(path, editPasswordFile(text, user, undefined));
+    await change(input, () => {
+      const { path, users, text } = open(input);
+      if (!users.has(user)) throw cliErrors.usage({ reason: `no user ${quoted(user)} in ${path}` });
+      return editPasswordFile(text, user, undefined);
+    });
     input.io.out(`removed ${quoted(user)}\n`);
     return exitCodes.ok;
   },
@@ -118,6 +125,20 @@ async function setPassword(input: CommandInput, verb: "add" | "passwd"): Promise
     const expect = verb === "add" ? "new" : "known";
     return putUser(input, nameOf(input), password.toString("utf8"), expect);
   }
+  // Before a password is typed in vain.
+  textFor(input, verb);
+  const password = await readPassword(input.io.stdin);
+  const hash = input.options.isOn("scram")
+    ? await hashForScram(password, systemRandom)
+    : await hashPassword(password, systemRandom);
+  const user = nameOf(input);
+  await change(input, () => editPasswordFile(textFor(input, verb), user, hash));
+  input.io.out(`${verb === "add" ? "added" : "changed"} ${quoted(user)}\n`);
+  return exitCodes.ok;
+}
+
+/** @throws CLI_USAGE where the user is not as the verb expects it. */
+function textFor(input: CommandInput, verb: "add" | "passwd"): string {
   const { path, users, text } = open(input, verb === "add");
   const user = nameOf(input);
   const isThere = users.has(user);
@@ -127,13 +148,7 @@ async function setPassword(input: CommandInput, verb: "add" | "passwd"): Promise
   if (verb === "passwd" && !isThere) {
     throw cliErrors.usage({ reason: `no user ${quoted(user)} in ${path}; see user add` });
   }
-  const password = await readPassword(input.io.stdin);
-  const hash = input.options.isOn("scram")
-    ? await hashForScram(password, systemRandom)
-    : await hashPassword(password, systemRandom);
-  save(path, editPasswordFile(text, user, hash));
-  input.io.out(`${verb === "add" ? "added" : "changed"} ${quoted(user)}\n`);
-  return exitCodes.ok;
+  return text;
 }
 
 function nameOf({ arguments: [user = ""] }: CommandInput): string {
@@ -161,15 +176,61 @@ function open({ options }: CommandInput, mayBeNew = false): OpenedFile {
 const ownerOnly = 0o600;
 const groupMayRead = 0o040;
 
-function save(path: string, text: string): void {
-  const beside = `${path}.${randomBytes(6).toString("hex")}.new`;
+/** Five seconds together; a change holds the lock for one sync. */
+const lockLookMs = 50;
+const lockLooksMax = 100;
+
+/** `edited` reads the file and gives its new text. */
+async function change({ options, io }: CommandInput, edited: () => string): Promise<void> {
+  const given = options.needed("file", "--file");
+  // A link stays one: the broker may know the file by its other name.
+  const path = existsSync(given) ? realpathSync(given) : given;
+  const beside = `${path}.lock`;
+  let file = tryLock(beside);
+  for (let looks = 0; file === undefined; looks++) {
+    if (looks === lockLooksMax) {
+      const reason = `another command is changing it; if none is, remove ${beside}`;
+      throw cliErrors.unwritableFile({ path, reason });
+    }
+    await sleep(io.clock, lockLookMs);
+    file = tryLock(beside);
+  }
   try {
-    writeFileSync(beside, text, { mode: ownerOnly, flag: "wx", flush: true });
+    save(path, { beside, file }, edited());
+  } catch (error) {
+    rmSync(beside, { force: true });
+    throw error;
+  } finally {
+    closeSync(file);
+  }
+}
+
+/** The descriptor; undefined where another has it. */
+function tryLock(path: string): number | undefined {
+  try {
+    return openSync(path, "wx", ownerOnly);
+  } catch (error) {
+    const { code, message } = toError(error) as NodeJS.ErrnoException;
+    if (code === "EEXIST") return undefined;
+    throw cliErrors.unwritableFile({ path, reason: message }, error);
+  }
+}
+
+function save(
+  path: string,
+  { beside, file }: { beside: string; file: number },
+  text: string,
+): void {
+  try {
+    writeFileSync(file, text);
     const before = statSync(path, { throwIfNoEntry: false });
     if (before !== undefined) {
-      if (process.getuid?.() === 0) chownSync(beside, before.uid, before.gid);
-      chmodSync(beside, ownerOnly | (before.mode & groupMayRead));
+      const groupRight = before.mode & groupMayRead;
+      if (process.getuid?.() === 0) fchownSync(file, before.uid, before.gid);
+      else if (groupRight !== 0) fchownSync(file, -1, before.gid);
+      fchmodSync(file, ownerOnly | groupRight);
     }
+    fsyncSync(file);
     renameSync(beside, path);
   } catch (error) {
     throw cliErrors.unwritableFile({ path, reason: toError(error).message }, error);

@@ -1,6 +1,18 @@
-import { chmodSync, chownSync, readFileSync, statSync, writeFileSync } from "node:fs";
+import {
+  chmodSync,
+  chownSync,
+  lstatSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
 import { join } from "node:path";
-import { expect, test } from "vitest";
+import { Readable } from "node:stream";
+import { expect, test, vi } from "vitest";
+import { parsePasswordFile } from "../../../src/broker/auth/password-file.ts";
 import { runCli } from "../../../src/cli/program.ts";
 import { createFakeIo } from "../../support/fake-io.ts";
 import { withTemporaryFolder } from "../../support/temporary-folder.ts";
@@ -50,3 +62,62 @@ test("comments and the lines of others stay as they are when a user comes, chang
     expect(await runCli(["user", "rm", "alice", "--file", path], createFakeIo())).toBe(0);
     expect(readFileSync(path, "utf8")).toBe(`# bob: left in May\n\n# the end\n${line}\n`);
   }));
+
+const namesIn = (path: string): string[] => [
+  ...parsePasswordFile(readFileSync(path, "utf8")).keys(),
+];
+const remove = (name: string, file: string): Promise<number> =>
+  runCli(["user", "rm", name, "--file", file], createFakeIo());
+
+test("a user who is removed by way of a link is gone from the file behind it", () =>
+  withTemporaryFolder(async (folder) => {
+    const [path, link] = [join(folder, "users.txt"), join(folder, "link")];
+    await add("alice", path);
+    symlinkSync(path, link);
+    expect(await remove("alice", link)).toBe(0);
+    expect([namesIn(path), lstatSync(link).isSymbolicLink()]).toEqual([[], true]);
+  }));
+
+test("a user who is removed while another command waits for its password stays removed", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "users.txt");
+    await add("mallory", path);
+    const { promise: asked, resolve: read } = Promise.withResolvers<void>();
+    const stdin = new Readable({ read: () => read() });
+    const adding = runCli(["user", "add", "bob", "--file", path], createFakeIo({ stdin }));
+    await asked;
+    expect(await remove("mallory", path)).toBe(0);
+    stdin.push("word\n");
+    expect([await adding, namesIn(path)]).toEqual([0, ["bob"]]);
+  }));
+
+test("one command at a time changes a password file: the next waits, and not for ever", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "users.txt");
+    await add("alice", path);
+    writeFileSync(`${path}.lock`, "");
+    const io = createFakeIo();
+    const line = ["user", "rm", "alice", "--file", path];
+    expect(await io.clock.complete(runCli(line, io))).toBe(1);
+    expect(io.stderr()).toContain("users.txt.lock");
+    const removing = runCli(line, io);
+    await io.clock.advance(1000);
+    expect(namesIn(path)).toEqual(["alice"]);
+    rmSync(`${path}.lock`);
+    expect([await io.clock.complete(removing), namesIn(path)]).toEqual([0, []]);
+    expect(await remove("alice", path)).toBe(2);
+    expect(readdirSync(folder)).toEqual(["users.txt"]);
+  }));
+
+// Only root can give a file any group; it then plays another user.
+test.runIf(process.getuid?.() === 0)("the right to read stays with the group that had it", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "users.txt");
+    await add("alice", path);
+    chownSync(path, 0, 5678);
+    chmodSync(path, 0o640);
+    using _other = vi.spyOn(process as Required<NodeJS.Process>, "getuid").mockReturnValue(1234);
+    expect(await add("bob", path)).toBe(0);
+    expect([statSync(path).gid, modeOf(path)]).toEqual([5678, 0o640]);
+  }),
+);
