@@ -13,6 +13,7 @@ import { userFault } from "./user-name.ts";
 export type UserTable = ReadonlyMap<string, string>;
 
 const fileBytesMax = 64 * 1024 * 1024;
+const byteOrderMark = /^\uFEFF/;
 
 /** @throws BROKER_USERS_INVALID with the number of the first line that is wrong. */
 export function parsePasswordFile(text: string): UserTable {
@@ -23,7 +24,7 @@ export function parsePasswordFile(text: string): UserTable {
 export function* passwordFileSlices(text: string): Slices<UserTable> {
   if (text.length > fileBytesMax) throw invalid(0, "it is larger than 64 MiB");
   const users = new Map<string, string>();
-  yield* eachLine(text, (raw, number) => {
+  yield* eachLine(text.replace(byteOrderMark, ""), (raw, number) => {
     const line = raw.endsWith("\r") ? raw.slice(0, -1) : raw;
     if (line.trim() === "" || line.startsWith("#")) return;
     const colon = line.indexOf(":");
@@ -50,7 +51,7 @@ export function* passwordFileSlices(text: string): Slices<UserTable> {
  */
 export function editPasswordFile(text: string, name: string, hash: string | undefined): string {
   const own = hash === undefined ? [] : [`${name}:${hash}`];
-  const lines = text === "" ? [] : text.replace(/\n$/, "").split("\n");
+  const lines = text === "" ? [] : text.replace(byteOrderMark, "").replace(/\n$/, "").split("\n");
   const at = lines.findIndex((line) => line.startsWith(`${name}:`) && !line.startsWith("#"));
   if (at < 0) lines.push(...own);
   else lines.splice(at, 1, ...own);

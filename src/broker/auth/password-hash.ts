@@ -66,6 +66,8 @@ function parseScrypt(text: string): PasswordHash | undefined {
   if (match === null) return undefined;
   const [ln, r, p] = [Number(match[1]), Number(match[2]), Number(match[3])];
   if (ln < 10 || ln > 20 || r < 1 || p < 1 || p > 16) return undefined;
+  // RFC 7914, section 2: no password could be checked against it.
+  if (ln >= 16 * r) return undefined;
   const cost = { N: 2 ** ln, r, p };
   if (memoryOf(cost) > scryptBytesMax) return undefined;
   const hash = decode(match[5]);

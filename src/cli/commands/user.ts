@@ -7,6 +7,7 @@
 // broker can go on reading it. Nobody else can.
 // Passwords come from standard input, never from the command line, which other users can see.
 
+import { isUtf8 } from "node:buffer";
 import {
   closeSync,
   existsSync,
@@ -122,6 +123,9 @@ const formNames: Readonly<Record<string, string>> = {
 async function setPassword(input: CommandInput, verb: "add" | "passwd"): Promise<number> {
   if (!input.options.has("file")) {
     const password = await readPassword(input.io.stdin);
+    if (!isUtf8(password)) {
+      throw cliErrors.usage({ reason: "a password for the store of a node has to be UTF-8" });
+    }
     const expect = verb === "add" ? "new" : "known";
     return putUser(input, nameOf(input), password.toString("utf8"), expect);
   }
@@ -141,6 +145,9 @@ async function setPassword(input: CommandInput, verb: "add" | "passwd"): Promise
 function textFor(input: CommandInput, verb: "add" | "passwd"): string {
   const { path, users, text } = open(input, verb === "add");
   const user = nameOf(input);
+  if (user.startsWith("#")) {
+    throw cliErrors.usage({ reason: "in a password file a line that begins with # is a comment" });
+  }
   const isThere = users.has(user);
   if (verb === "add" && isThere) {
     throw cliErrors.usage({ reason: `${quoted(user)} is in ${path} already; see user passwd` });
@@ -239,7 +246,7 @@ function save(
 
 const passwordBytesMax = 1024;
 
-/** The first line. */
+/** The first line, byte for byte. */
 async function readPassword(stdin: Readable): Promise<Buffer> {
   const chunks: Buffer[] = [];
   let sizeBytes = 0;
@@ -249,12 +256,12 @@ async function readPassword(stdin: Readable): Promise<Buffer> {
     sizeBytes += bytes.length;
     if (bytes.includes(0x0a) || sizeBytes > passwordBytesMax) break;
   }
-  const line = Buffer.concat(chunks).toString("utf8").split(/\r?\n/, 1)[0] ?? "";
+  const line = Buffer.concat(chunks).toString("latin1").split(/\r?\n/, 1)[0] ?? "";
   if (line === "") throw cliErrors.usage({ reason: "no password on standard input" });
-  if (Buffer.byteLength(line) > passwordBytesMax) {
+  if (line.length > passwordBytesMax) {
     throw cliErrors.usage({ reason: `the password is longer than ${passwordBytesMax} bytes` });
   }
-  return Buffer.from(line);
+  return Buffer.from(line, "latin1");
 }
 
 function quoted(text: string): string {

@@ -13,6 +13,7 @@ import { join } from "node:path";
 import { Readable } from "node:stream";
 import { expect, test, vi } from "vitest";
 import { parsePasswordFile } from "../../../src/broker/auth/password-file.ts";
+import { parsePasswordHash, verifyPassword } from "../../../src/broker/auth/password-hash.ts";
 import { runCli } from "../../../src/cli/program.ts";
 import { createFakeIo } from "../../support/fake-io.ts";
 import { withTemporaryFolder } from "../../support/temporary-folder.ts";
@@ -109,15 +110,42 @@ test("one command at a time changes a password file: the next waits, and not for
     expect(readdirSync(folder)).toEqual(["users.txt"]);
   }));
 
-// Only root can give a file any group; it then plays another user.
-test.runIf(process.getuid?.() === 0)("the right to read stays with the group that had it", () =>
+test("the right to read stays with the group that had it", () =>
   withTemporaryFolder(async (folder) => {
     const path = join(folder, "users.txt");
     await add("alice", path);
-    chownSync(path, 0, 5678);
+    // Only root can show it, playing another user: for others both groups are their own.
+    if (process.getuid?.() === 0) chownSync(path, 0, 5678);
+    const { gid } = statSync(path);
     chmodSync(path, 0o640);
     using _other = vi.spyOn(process as Required<NodeJS.Process>, "getuid").mockReturnValue(1234);
     expect(await add("bob", path)).toBe(0);
-    expect([statSync(path).gid, modeOf(path)]).toEqual([5678, 0o640]);
-  }),
-);
+    expect([statSync(path).gid, modeOf(path)]).toEqual([gid, 0o640]);
+  }));
+
+test("a name that would be a comment is not told as added", () =>
+  withTemporaryFolder(async (folder) => {
+    expect(await add("#1", join(folder, "users.txt"))).toBe(2);
+  }));
+
+test("a byte order mark is no part of the first name", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "users.txt");
+    await add("alice", path);
+    writeFileSync(path, `\uFEFF${readFileSync(path, "utf8")}`);
+    expect(namesIn(path)).toEqual(["alice"]);
+    expect([await remove("alice", path), namesIn(path)]).toEqual([0, []]);
+  }));
+
+test("a password that is no UTF-8 is hashed as its bytes, and never as another", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "users.txt");
+    const password = Buffer.from([0x80, 0xff, 0xe4]);
+    const stdin = Buffer.concat([password, Buffer.from("\r\nmore")]);
+    await runCli(["user", "add", "a", "--scram", "--file", path], createFakeIo({ stdin }));
+    const hash = parsePasswordHash(parsePasswordFile(readFileSync(path, "utf8")).get("a")!)!;
+    expect(await verifyPassword(hash, password)).toBe(true);
+    const io = createFakeIo({ stdin, environment: { XDG_CONFIG_HOME: folder } });
+    expect(await runCli(["user", "add", "a", "--url", "http://127.0.0.1:1"], io)).toBe(2);
+    expect(io.stderr()).toContain("UTF-8");
+  }));
