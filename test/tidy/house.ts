@@ -40,11 +40,10 @@ export const sideDoors: ReadonlyArray<readonly [room: string, file: string]> = [
   ["node", "src/session/dealing/cluster-groups.ts"],
   // `cluster init` and `join` work on a directory, and load no node.
   ["cli", "src/node/cluster/offline.ts"],
-  // `config`, `user` and `acl` read what a node reads, and load no node.
-  ...["config", "files", "json-schema", "keys", "raw", "show"].map((file): [string, string] => [
-    "cli",
-    `src/node/config/${file}.ts`,
-  ]),
+  // `config`, `doctor`, `user` and `acl` read what a node reads, and load no node.
+  ...["config", "files", "json-schema", "keys", "raw", "show", "walk"].map(
+    (file): [string, string] => ["cli", `src/node/config/${file}.ts`],
+  ),
   ...["auth/password-file", "auth/password-hash", "acl/rule-file", "acl/rule-access", "access"].map(
     (file): [string, string] => ["cli", `src/broker/${file}.ts`],
   ),

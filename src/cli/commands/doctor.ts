@@ -57,12 +57,11 @@ async function details(admin: AdminClient): Promise<Record<string, unknown>> {
     admin.listTasks(),
   ]);
   const { listeners, dataDir: _dir, siteId: _site, ...counts } = status;
-  const isTelling =
-    /(^data\.dir$|\.host$|\.hosts$|\.topics$|patterns$|user|password|secret|token|reference)/i;
+  const shown = await harmlessPaths();
   return {
     status: { ...counts, listeners: listeners.length },
     configuration: configuration.items
-      .filter(({ path }) => !isTelling.test(path))
+      .filter(({ path }) => shown.test(path))
       .map(({ path, value, reload }) => ({ path, value, reload })),
     alarms: alarms.items.map(({ node, name, severity, sinceMs }) => ({
       node,
@@ -78,6 +77,24 @@ async function details(admin: AdminClient): Promise<Record<string, unknown>> {
       endedMs,
     })),
   };
+}
+
+/** Texts whose words are ours, or names that stand in paths anyway. */
+const harmlessTexts = ["chain", "authentication", "sources", "algorithms", "group", "databases"];
+
+/** Of numbers, switches and choices. Any other text may name somebody, as may an unknown key. */
+async function harmlessPaths(): Promise<RegExp> {
+  const [{ keyTable }, { fieldsOf }] = await Promise.all([
+    import("../../node/config/keys.ts"),
+    import("../../node/config/walk.ts"),
+  ]);
+  const paths = fieldsOf(keyTable)
+    .filter(
+      ({ key, field }) =>
+        !["text", "list", "secret"].includes(field.kind) || harmlessTexts.includes(key),
+    )
+    .map(({ path }) => path.replaceAll(".", "\\.").replace(/<\w+>/, "[^.]+"));
+  return new RegExp(`^(${[...paths].join("|")})$`);
 }
 
 async function askDirectory(input: CommandInput): Promise<Found> {
