@@ -48,6 +48,11 @@ export type Prefixes = {
   readonly readablePrefixes: readonly string[];
 };
 
+export const prefixesDefault: Prefixes = {
+  closedPrefixes: ["$SYS", "$flagstone", "$internal"],
+  readablePrefixes: ["$SYS", "$flagstone"],
+};
+
 export class Rights {
   /** Where `http` is a source of rules. */
   readonly service: RightsService | undefined;

@@ -6,6 +6,7 @@ import {
   type ServerConnectionSettings,
   serverConnectionSettingsDefault,
 } from "../mqtt/index.ts";
+import { prefixesDefault } from "./access.ts";
 import { type ThrottleSettings, throttleSettingsDefault } from "./auth/throttle.ts";
 import type { DeviceProfile } from "./limits/devices.ts";
 import { type FlappingSettings, flappingSettingsDefault } from "./limits/flapping.ts";
@@ -122,8 +123,7 @@ export const brokerSettingsDefault: BrokerSettings = {
   clientIdBytesMax: 1024,
   filterBytesMax: 4096,
   topicCacheMax: 10_000,
-  closedPrefixes: ["$SYS", "$flagstone", "$internal"],
-  readablePrefixes: ["$SYS", "$flagstone"],
+  ...prefixesDefault,
   denySubscribeCode: reason.notAuthorized,
   serverReference: "",
   hookTimeoutMs: 5000,

@@ -3,9 +3,15 @@
 
 import { readFileSync } from "node:fs";
 import { toError } from "../../base/errors.ts";
-import type { AccessAction } from "../../broker/access.ts";
+import { type AccessAction, prefixesDefault, Rights } from "../../broker/access.ts";
 import { RuleAccess } from "../../broker/acl/rule-access.ts";
 import { parseRuleFile } from "../../broker/acl/rule-file.ts";
+import {
+  parseSubscriptionFilter,
+  subscriptionFilterFault,
+  topicLimitsHighest,
+  topicNameFault,
+} from "../../topic/index.ts";
 import { argument, askCommand } from "../admin/ask.ts";
 import type { Command, CommandFamily } from "../command.ts";
 import { cliErrors } from "../errors.ts";
@@ -35,8 +41,13 @@ const check: Command = {
   ],
   run: async (input) => {
     const access = new RuleAccess({ hasLoginRights: false });
-    access.setRules("rule_file", parseRuleFile(readRules(input.arguments)));
-    const [, actionText, topic] = input.arguments;
+    const text = readRules(input.arguments);
+    access.setRules("rule_file", parseRuleFile(text));
+    const [path = "", actionText, topic] = input.arguments;
+    if (text !== "" && !text.endsWith("\n")) {
+      const reason = "its last line does not end, for which a node refuses it";
+      throw cliErrors.unreadableFile({ path, reason });
+    }
     if (actionText === undefined) {
       input.io.out("the rule file is good\n");
       return exitCodes.ok;
@@ -49,11 +60,26 @@ const check: Command = {
       clientId: input.options.text("client") ?? "any",
       user: input.options.text("user"),
     };
-    const isAllowed = access.authorize(action, client, topic);
+    const isAllowed = new Rights(access, prefixesDefault).may(
+      action,
+      client,
+      askedOf(action, topic),
+    );
     input.io.out(isAllowed ? "allowed\n" : "denied\n");
     return isAllowed ? exitCodes.ok : exitCodes.failed;
   },
 };
+
+/** What a broker asks its rules: of a shared subscription the filter inside. @throws CLI_USAGE. */
+function askedOf(action: AccessAction, text: string): string {
+  const isFilter = action === "subscribe";
+  const fault = (isFilter ? subscriptionFilterFault : topicNameFault)(text, topicLimitsHighest);
+  if (fault !== undefined) {
+    const what = isFilter ? "topic filter" : "topic";
+    throw cliErrors.usage({ reason: `not a ${what}: "${text}" (${fault.replaceAll("_", " ")})` });
+  }
+  return isFilter ? parseSubscriptionFilter(text, topicLimitsHighest).filter.text : text;
+}
 
 const show = askCommand({
   name: "show",
@@ -74,8 +100,16 @@ const apply = askCommand({
   show: async (input) => {
     const text = readRules([argument(input, 0, "the rule file")]);
     const dryRun = input.options.isOn("dryRun");
+    const { items } = await input.admin.getConfig();
+    const sources = items.find(({ path }) => path === "authorization.sources")?.value;
+    // A node inside a program does not tell its configuration.
+    const isUnused = sources !== undefined && !/\brules\b/.test(sources);
     const value = await input.admin.putRules({ body: { text, dryRun } });
-    const did = dryRun ? "the rules are good; nothing was changed" : "the rules hold now";
+    const held = isUnused ? "the rules are stored" : "the rules hold now";
+    const did = dryRun ? "the rules are good; nothing was changed" : held;
+    if (isUnused) {
+      input.io.error("they do not hold at this node: add rules to its authorization.sources\n");
+    }
     return { value, table: () => `${did}\n` };
   },
 });

@@ -49,3 +49,38 @@ test("a bundle has no address, client id or topic of the configuration", () =>
       expect(JSON.parse(report).configuration).toContainEqual({ path, value, reload: "restart" });
     }
   }));
+
+test("rules that the node does not ask are not told as holding", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "rules.acl");
+    writeFileSync(path, "everyone\ntopic deny #\n");
+    const unused = await run(["acl", "apply", path], folder);
+    expect(unused.out).not.toContain("hold now");
+    expect(unused.error).toContain("authorization.sources");
+    const set = ["authorization.sources=[login, rules]"];
+    const used = await run(["acl", "apply", path], folder, { set });
+    expect(used).toMatchObject({ code: 0, out: "the rules hold now\n", error: "" });
+  }));
+
+test.each([
+  ["subscribe", "$share/g/news/#", 0],
+  ["subscribe", "$share/g/safe/#", 1],
+  ["subscribe", "$SYS/#", 0],
+  ["publish", "$SYS/broker/uptime", 1],
+  ["publish", "news/#", 2],
+  ["subscribe", "news/#/x", 2],
+])("acl check answers %s %s as a broker does", (action, topic, code) =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "rules.acl");
+    writeFileSync(path, "topic news/#\ntopic $SYS/#\n");
+    expect((await run(["acl", "check", path, action, topic], folder)).code).toBe(code);
+  }),
+);
+
+test("a rule file that a start would refuse is not told as good", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "rules.acl");
+    writeFileSync(path, "topic news/#");
+    const { code, error } = await run(["acl", "check", path], folder);
+    expect([code, error]).toEqual([2, expect.stringContaining("its last line does not end")]);
+  }));
