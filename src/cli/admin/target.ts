@@ -47,7 +47,11 @@ type Asking = Pick<CommandInput, "options" | "io">;
 /** @throws CLI_USAGE, CLI_FILE_UNREADABLE. */
 export function targetUrlOf({ options, io }: Asking, saved = contextOf(options, io)): string {
   const given = options.text("url") ?? io.environment.FLAGSTONE_URL;
-  return checkUrl(given ?? saved?.url ?? urlDefault);
+  const url = checkUrl(given ?? saved?.url ?? urlDefault);
+  const named = options.has("context") && !options.has("url") ? saved : undefined;
+  if (named === undefined || isSameAddress(url, named.url)) return url;
+  // Neither may win: the key of the environment may be meant for its address alone.
+  throw cliErrors.usage({ reason: "--context and FLAGSTONE_URL name different nodes; unset one" });
 }
 
 /** @throws CLI_USAGE, CLI_FILE_UNREADABLE. */

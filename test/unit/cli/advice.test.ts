@@ -84,3 +84,13 @@ test("a rule file that a start would refuse is not told as good", () =>
     const { code, error } = await run(["acl", "check", path], folder);
     expect([code, error]).toEqual([2, expect.stringContaining("its last line does not end")]);
   }));
+
+test("a command that names a context does not go to another node of the environment", () =>
+  withTemporaryFolder(async (folder) => {
+    await run(["context", "add", "trial", "--url", "http://trial.example"], folder);
+    const line = ["databases", "drop", "orders", "--yes", "--context", "trial"];
+    const environment = { FLAGSTONE_URL: "http://plant.example" };
+    expect(await run(line, folder, { environment })).toMatchObject({ code: 2, asked: [] });
+    const same = { FLAGSTONE_URL: "http://trial.example/" };
+    expect((await run(line, folder, { environment: same })).code).toBe(0);
+  }));
