@@ -102,8 +102,13 @@ function matchPath(
     const entries: Entries = entry.entries;
     if (entry.node === "named") {
       const known = names.get(path.join(".")) ?? [];
-      const name = known.find((candidate) => sameWord(candidate, segment));
-      path.push(name ?? segment.toLowerCase());
+      // `line1-2` and `line12` may both be there: the nearest spelling wins.
+      const written = segment.toLowerCase();
+      const name =
+        known.find((candidate) => candidate === written) ??
+        known.find((candidate) => candidate.replaceAll("-", "_") === written) ??
+        known.find((candidate) => sameWord(candidate, segment));
+      path.push(name ?? written);
       entry = { node: "group", doc: "", entries };
     } else {
       const key = Object.keys(entries).find((candidate) => sameWord(candidate, segment));

@@ -19,6 +19,8 @@ function probablyMeant(field: Field, got: string): string | undefined {
   const match = /^(\d+)\s*([A-Za-z]*)$/.exec(got.trim());
   if (match === null) return undefined;
   const [, amount, word = ""] = match;
+  // Months, as likely as minutes: a retention of the latter would cost nearly all messages.
+  if (field.kind === "duration" && word === "M") return undefined;
   const words = field.kind === "size" ? sizeWords : durationWords;
   const known = word.toLowerCase();
   const unit = Object.hasOwn(words, known) ? words[known] : undefined;

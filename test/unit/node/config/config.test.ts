@@ -291,3 +291,26 @@ test("a key that is no secret cannot be read from a file", () => {
     "environment FLAGSTONE__DATA__DIR_FILE: data.dir: only secrets can be read from a file",
   );
 });
+
+test("a variable sets the entry that it names, not one whose name is nearly the same", () => {
+  const { databases } = readConfig({
+    file: yaml("databases:\n  line1-2:\n  line12:\n  a-b:\n  a_b:\n"),
+    environment: {
+      FLAGSTONE__DATABASES__LINE12__RETENTION__AGE: "1h",
+      FLAGSTONE__DATABASES__A_B__RETENTION__AGE: "1h",
+    },
+  }).settings;
+  const short = Object.keys(databases).filter((name) => databases[name]?.retention.ageMs === 3.6e6);
+  expect(short).toEqual(["line12", "a_b"]);
+  const other = readConfig({
+    file: yaml("databases:\n  line12:\n  line1-2:\n"),
+    environment: { FLAGSTONE__DATABASES__LINE1_2__RETENTION__AGE: "1h" },
+  });
+  expect(other.settings.databases["line1-2"]?.retention.ageMs).toBe(3.6e6);
+});
+
+test("who writes months is not advised to keep messages for minutes", () => {
+  const read = () => readConfig({ set: ["databases.messages.retention.age=6M"] });
+  expect(read).toThrow("expected a duration");
+  expect(read).not.toThrow("did you mean");
+});
