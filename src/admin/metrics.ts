@@ -86,7 +86,6 @@ const brokerLabels: Labels = {
   endsKeepAlive: ended("keep_alive"),
   endsTransport: ended("transport"),
   endsServer: ended("server"),
-  clientsLoginEnded: ended("login_ended"),
 };
 
 const adminLabels: Labels = {

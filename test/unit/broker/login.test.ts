@@ -1,4 +1,5 @@
 import { describe, expect, test, vi } from "vitest";
+import { familiesOf } from "../../../src/admin/metrics.ts";
 import { SeededRandom } from "../../../src/base/index.ts";
 import { SimProcessClock } from "../../../src/base/sim-clock.ts";
 import { RuleAccess } from "../../../src/broker/acl/rule-access.ts";
@@ -250,6 +251,11 @@ describe("logins", () => {
     expect([alice.isClosed, bob.isClosed, old.isClosed]).toEqual([false, true, true]);
     expect(bob.take()).toEqual(["disconnect 0x87"]);
     expect(world.broker.counters.clientsLoginEnded).toBe(2);
+    // Each is one ended connection in the metrics.
+    const { counters } = world.broker;
+    const shown = familiesOf([{ kind: "counters", room: "broker", counters }]);
+    const ends = shown.find(({ name }) => name.endsWith("connections_ended_total"))!.samples();
+    expect(ends.reduce((sum, { value }) => sum + value, 0)).toBe(2);
   });
 
   test.each([
