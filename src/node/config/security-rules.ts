@@ -32,6 +32,24 @@ export function checkSecurity(settings: Settings, report: Report): void {
   }
   checkChain(settings, settings.authentication.chain, "authentication.chain", report);
   checkAuthorization(settings, report);
+  const { chain, passwordFile, jwt, http } = settings.authentication;
+  if (chain.length > 0) return;
+  for (const [method, key, value] of [
+    ["password_file", "passwordFile", passwordFile],
+    ["http", "http.url", http.url],
+    ["jwt", "jwt.jwksUrl", jwt.jwksUrl],
+    ["jwt", "jwt.jwksFile", jwt.jwksFile],
+    ["jwt", "jwt.secret", jwt.secret],
+  ] as const) {
+    // Whoever gives users believes that nobody else gets in.
+    if (value === "" || Object.values(settings.listeners).some(hasChain)) continue;
+    const fault = `is not used, and everybody may enter: add ${method} to authentication.chain`;
+    report(`authentication.${key}`, fault);
+  }
+}
+
+function hasChain({ authentication }: ListenerSettings): boolean {
+  return authentication.length > 0;
 }
 
 function checkAddresses(settings: Settings, report: Report): void {
@@ -60,6 +78,9 @@ function checkListener(
   if ((type === "ws" || type === "wss") && !path.startsWith("/")) {
     report(at("path"), `${quote(path)} does not begin with /`);
   }
+  if ((type === "tcp" || type === "tls") && path !== "/mqtt") {
+    report(at("path"), `is not used: a ${type} listener has none; set type to unix, ws or wss`);
+  }
   if (type === "tls" || type === "wss") {
     for (const key of ["cert", "key"] as const) {
       if (tls[key] === "") report(at(`tls.${key}`), `is missing: a ${type} listener needs both`);
@@ -67,6 +88,16 @@ function checkListener(
     if (tls.clientCertificate !== "none" && tls.clientCa === "") {
       report(at("tls.clientCa"), "is missing: against what are clients' certificates checked?");
     }
+    if (tls.clientCertificate === "none" && tls.clientCa !== "") {
+      report(at("tls.clientCa"), "is not used: set tls.clientCertificate to required or optional");
+    }
+  } else {
+    // Whoever gives certificates believes that they guard it.
+    const fault = `is not used: a ${type} listener speaks in the clear; set type to tls or wss`;
+    for (const key of ["cert", "key", "clientCa"] as const) {
+      if (tls[key] !== "") report(at(`tls.${key}`), fault);
+    }
+    if (tls.clientCertificate !== "none") report(at("tls.clientCertificate"), fault);
   }
   for (const text of proxyFrom) {
     if (networkOf(text) !== undefined) continue;

@@ -1,6 +1,19 @@
-import { chmodSync, chownSync, readFileSync, statSync, writeFileSync } from "node:fs";
+import {
+  chmodSync,
+  chownSync,
+  lstatSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
 import { join } from "node:path";
-import { expect, test } from "vitest";
+import { Readable } from "node:stream";
+import { expect, test, vi } from "vitest";
+import { parsePasswordFile } from "../../../src/broker/auth/password-file.ts";
+import { parsePasswordHash, verifyPassword } from "../../../src/broker/auth/password-hash.ts";
 import { runCli } from "../../../src/cli/program.ts";
 import { createFakeIo } from "../../support/fake-io.ts";
 import { withTemporaryFolder } from "../../support/temporary-folder.ts";
@@ -49,4 +62,90 @@ test("comments and the lines of others stay as they are when a user comes, chang
     expect(changed[2]).not.toBe(`${alice}\r`);
     expect(await runCli(["user", "rm", "alice", "--file", path], createFakeIo())).toBe(0);
     expect(readFileSync(path, "utf8")).toBe(`# bob: left in May\n\n# the end\n${line}\n`);
+  }));
+
+const namesIn = (path: string): string[] => [
+  ...parsePasswordFile(readFileSync(path, "utf8")).keys(),
+];
+const remove = (name: string, file: string): Promise<number> =>
+  runCli(["user", "rm", name, "--file", file], createFakeIo());
+
+test("a user who is removed by way of a link is gone from the file behind it", () =>
+  withTemporaryFolder(async (folder) => {
+    const [path, link] = [join(folder, "users.txt"), join(folder, "link")];
+    await add("alice", path);
+    symlinkSync(path, link);
+    expect(await remove("alice", link)).toBe(0);
+    expect([namesIn(path), lstatSync(link).isSymbolicLink()]).toEqual([[], true]);
+  }));
+
+test("a user who is removed while another command waits for its password stays removed", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "users.txt");
+    await add("mallory", path);
+    const { promise: asked, resolve: read } = Promise.withResolvers<void>();
+    const stdin = new Readable({ read: () => read() });
+    const adding = runCli(["user", "add", "bob", "--file", path], createFakeIo({ stdin }));
+    await asked;
+    expect(await remove("mallory", path)).toBe(0);
+    stdin.push("word\n");
+    expect([await adding, namesIn(path)]).toEqual([0, ["bob"]]);
+  }));
+
+test("one command at a time changes a password file: the next waits, and not for ever", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "users.txt");
+    await add("alice", path);
+    writeFileSync(`${path}.lock`, "");
+    const io = createFakeIo();
+    const line = ["user", "rm", "alice", "--file", path];
+    expect(await io.clock.complete(runCli(line, io))).toBe(1);
+    expect(io.stderr()).toContain("users.txt.lock");
+    const removing = runCli(line, io);
+    await io.clock.advance(1000);
+    expect(namesIn(path)).toEqual(["alice"]);
+    rmSync(`${path}.lock`);
+    expect([await io.clock.complete(removing), namesIn(path)]).toEqual([0, []]);
+    expect(await remove("alice", path)).toBe(2);
+    expect(readdirSync(folder)).toEqual(["users.txt"]);
+  }));
+
+test("the right to read stays with the group that had it", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "users.txt");
+    await add("alice", path);
+    // Only root can show it, playing another user: for others both groups are their own.
+    if (process.getuid?.() === 0) chownSync(path, 0, 5678);
+    const { gid } = statSync(path);
+    chmodSync(path, 0o640);
+    using _other = vi.spyOn(process as Required<NodeJS.Process>, "getuid").mockReturnValue(1234);
+    expect(await add("bob", path)).toBe(0);
+    expect([statSync(path).gid, modeOf(path)]).toEqual([gid, 0o640]);
+  }));
+
+test("a name that would be a comment is not told as added", () =>
+  withTemporaryFolder(async (folder) => {
+    expect(await add("#1", join(folder, "users.txt"))).toBe(2);
+  }));
+
+test("a byte order mark is no part of the first name", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "users.txt");
+    await add("alice", path);
+    writeFileSync(path, `\uFEFF${readFileSync(path, "utf8")}`);
+    expect(namesIn(path)).toEqual(["alice"]);
+    expect([await remove("alice", path), namesIn(path)]).toEqual([0, []]);
+  }));
+
+test("a password that is no UTF-8 is hashed as its bytes, and never as another", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "users.txt");
+    const password = Buffer.from([0x80, 0xff, 0xe4]);
+    const stdin = Buffer.concat([password, Buffer.from("\r\nmore")]);
+    await runCli(["user", "add", "a", "--scram", "--file", path], createFakeIo({ stdin }));
+    const hash = parsePasswordHash(parsePasswordFile(readFileSync(path, "utf8")).get("a")!)!;
+    expect(await verifyPassword(hash, password)).toBe(true);
+    const io = createFakeIo({ stdin, environment: { XDG_CONFIG_HOME: folder } });
+    expect(await runCli(["user", "add", "a", "--url", "http://127.0.0.1:1"], io)).toBe(2);
+    expect(io.stderr()).toContain("UTF-8");
   }));
