@@ -200,6 +200,7 @@ export class PublishQueue implements StoreWaitOwner {
     const token = run.qos < 2 ? owe() : inbox.takeRun(run, owe);
     if (token === undefined) return false;
     if (this.#open?.kind !== "batch") {
+      this.#wait.turnTo(run.topic.text);
       this.#open = new StoredBatch(this.#owner.client.clientId, run, token, inbox.claim);
       this.#steps.add(this.#open);
     }
@@ -301,6 +302,7 @@ export class PublishQueue implements StoreWaitOwner {
     if (this.#parts.path.mayStore(step.message.qos)) this.#steps.noteTopic(step);
     if (step.message.retain && this.#parts.path.isShared) this.#steps.noteRetained(step);
     if (step.plan !== undefined) {
+      if (writes(step) && !this.#isStuck()) this.#wait.turnTo(step.message.topic);
       if (this.#mayWrite(step)) {
         this.#write(step);
       } else {

@@ -2,8 +2,9 @@
 // and what it waits for.
 //
 // Keeps: the time counts from when the store began to refuse, and begins anew when it has taken
-// something: a client whose messages come one by one must not wait anew for each. A write that
-// fails more than two waits behind the last fault begins it anew too.
+// something: a client whose messages come one by one must not wait anew for each. It is the time of
+// one outage: a message that meets another refusal begins it anew. Where no gate tells of the
+// end (writes that fail, a state that may not grow), two waits without a fault do.
 
 import type { Cancel } from "../base/index.ts";
 import type { PublishQueueParts } from "./publish-parts.ts";
@@ -26,6 +27,8 @@ export class StoreWait {
   #lastFaultMs = 0;
   #isWaiting = false;
   #topic: string | undefined;
+  /** What the gate of that topic said when the time was over. It names a group that is full. */
+  #reason: string | undefined;
   #cancelWait: Cancel | undefined;
   #cancelRetry: Cancel | undefined;
   #cancelDeadline: Cancel | undefined;
@@ -55,12 +58,23 @@ export class StoreWait {
     this.#sinceMs ??= this.#lastFaultMs;
   }
 
-  /** A write has failed. Long behind the last fault, with the store open, that is a new outage. */
+  /** A write has failed. */
   failed(): void {
+    this.#forgetOldFault();
+    this.#lastFaultMs = this.#parts.clock.elapsedMs();
+  }
+
+  /** A message is to be written, and none is held: the time so far counts if its outage is the same. */
+  turnTo(topic: string): void {
+    if (this.#sinceMs === undefined || topic === this.#topic) return;
+    if (this.#parts.path.store.refusalOf(topic)?.message !== this.#reason) this.taken();
+    else this.#forgetOldFault();
+  }
+
+  #forgetOldFault(): void {
     const { clock, settings } = this.#parts;
-    const nowMs = clock.elapsedMs();
-    if (!this.#isWaiting && nowMs - this.#lastFaultMs > 2 * settings.publishWaitMs) this.taken();
-    this.#lastFaultMs = nowMs;
+    const isOld = clock.elapsedMs() - this.#lastFaultMs > 2 * settings.publishWaitMs;
+    if (isOld && !this.#isWaiting) this.taken();
   }
 
   /** Something was taken. */
@@ -87,6 +101,7 @@ export class StoreWait {
     }
     this.#cancelDeadline ??= clock.schedule(this.restMs, () => {
       this.#cancelDeadline = undefined;
+      this.#reason = path.store.refusalOf(this.#topic ?? topic)?.message;
       // It would end the wait, which has to see the store open for the time to begin anew.
       this.#stopRetry();
       this.#owner.waitEnded();
@@ -101,6 +116,7 @@ export class StoreWait {
   end(): void {
     this.#isWaiting = false;
     this.#topic = undefined;
+    this.#reason = undefined;
     this.#cancelWait?.();
     this.#cancelWait = undefined;
     this.#cancelDeadline?.();

@@ -287,3 +287,63 @@ test("who was refused a retained clear may wait anew in the next outage", async 
   expect(await answersOver(15_500, 2)).toEqual([expect.stringMatching(/^puback #2 0x[89]/)]);
   expect(await answersOver(200, 3)).toEqual(["puback #3 0x10"]);
 });
+
+test("the wait that a full group has used up does not count for another", async () => {
+  const { world, p } = await startBesideFull();
+  p.publish("d", "refused", { id: 2 });
+  await world.advance(15_100);
+  const busy = vi.spyOn(WriteGate.prototype, "refusal", "get");
+  busy.mockReturnValue(storeErrors.bufferFull({ limitBytes: 1 }));
+  p.publish("t", "waits", { id: 3 });
+  await world.advance();
+  busy.mockRestore();
+  await world.advance();
+  expect(p.take()).toEqual(["puback #2 0x97", "puback #3"]);
+});
+
+test("a write that fails once is tried again, though another group has used up the wait", async () => {
+  const { world, p } = await startBesideFull();
+  p.publish("d", "refused", { id: 2 });
+  await world.advance(15_100);
+  world.store.failAppends = storeErrors.bufferFull({ limitBytes: 1 });
+  p.publish("t", "waits", { id: 3 });
+  await world.advance();
+  world.store.failAppends = undefined;
+  await world.advance(200);
+  expect(p.take()).toEqual(["puback #2 0x97", "puback #3"]);
+});
+
+test("the wait that a full group has used up counts for its other topics", async () => {
+  const { world, p } = await startBesideFull();
+  p.publish("d", "refused", { id: 2 });
+  await world.advance(15_100);
+  p.publish("d/other", "refused", { id: 3, retain: true });
+  await world.advance();
+  expect(p.take()).toEqual(["puback #2 0x97", "puback #3 0x97"]);
+});
+
+test.each([
+  ["refusal", 1_000],
+  ["refusesGrowth", 60_000],
+] as const)(
+  "who was refused a retained message for the state waits anew in the next outage (%s)",
+  async (outage, laterMs) => {
+    const world = await BrokerWorld.start();
+    const p = await world.connect("p");
+    world.store.refusesGrowth = usedUp;
+    p.publish("t", "x", { retain: true, id: 1 });
+    await world.advance(15_100);
+    p.publish("t", "x", { retain: true, id: 2 });
+    await world.advance();
+    expect(p.take()).toEqual(["puback #1 0x97", "puback #2 0x97"]);
+    world.store.refusesGrowth = undefined;
+    await world.advance(laterMs);
+    world.store[outage] = usedUp;
+    p.publish("t", "y", { retain: true, id: 3 });
+    await world.advance(1_000);
+    world.store.refusesGrowth = undefined;
+    world.store.recover();
+    await world.advance(200);
+    expect(p.take()).toEqual(["puback #3 0x10"]);
+  },
+);
