@@ -160,7 +160,9 @@ export class WillFirer {
   async publish(marked: MarkedWill): Promise<void> {
     const { wills, counters } = this.#context;
     const { will, clientId, user } = marked.record;
-    if (marked.attempts++ === 0 && this.#isBehind(marked)) await this.#publishPending(clientId);
+    // Whatever their topics: hooks may lead them to one.
+    const hasEarlier = marked.attempts++ === 0 && this.#failedBefore(marked).length > 0;
+    if (hasEarlier) await this.#publishPending(clientId);
     try {
       if (this.#isBehind(marked)) throw sessionErrors.willBehind();
       if (!(await this.#isLeft(marked))) return;
@@ -240,15 +242,19 @@ export class WillFirer {
     this.#context.logger.warn("session.will_dropped", { clientId, error });
   }
 
-  /** Of another will that has failed here: on one topic the later shall be the last word. */
-  #isBehind({ key, record, attempts }: MarkedWill): boolean {
+  /** Of one that has failed for the same topic: there the later shall be the last word. */
+  #isBehind(marked: MarkedWill): boolean {
+    const { key, record, attempts } = marked;
     // Out of order rather than not at all.
     if (key === undefined && attempts >= memoryAttemptsMax) return false;
-    return (this.#pending.get(record.clientId) ?? []).some(
-      (other) =>
-        other.attempts > 0 &&
-        (key === undefined || other.key !== key) &&
-        other.record.will.topic === record.will.topic,
+    const { topic } = record.will;
+    return this.#failedBefore(marked).some((other) => other.record.will.topic === topic);
+  }
+
+  /** Other wills of its client that have failed here, and wait. */
+  #failedBefore({ key, record }: MarkedWill): MarkedWill[] {
+    return (this.#pending.get(record.clientId) ?? []).filter(
+      (other) => other.attempts > 0 && (key === undefined || other.key !== key),
     );
   }
 
