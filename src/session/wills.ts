@@ -347,10 +347,10 @@ export class WillFirer {
     });
   }
 
-  async #unmark({ key, record, writerTopic }: MarkedWill): Promise<void> {
+  async #unmark({ key, record, writerTopic, attempts }: MarkedWill): Promise<void> {
     if (key === undefined) return;
     const { store, logger, counters } = this.#context;
-    const { clientId, writerEpoch, will } = record;
+    const { clientId, writerEpoch } = record;
     try {
       await this.#writer(clientId).write(() => ({ writes: [deleteKey(key)], guards: [] }));
     } catch (error) {
@@ -358,9 +358,11 @@ export class WillFirer {
       logger.warn("session.will_unmark_failed", { clientId, error });
       return;
     }
-    if (writerEpoch === 0) return;
+    if (writerEpoch === 0 && writerTopic === undefined) return;
+    // An earlier attempt, here or elsewhere, may have gone by other routes and hooks.
+    const topic = attempts === 1 ? writerTopic : undefined;
     // Nobody waits for it: what is left goes when the table of writers is full.
-    store.closeWriter(key, clientId, writerTopic ?? will.topic).catch(() => {
+    store.closeWriter(key, clientId, topic).catch(() => {
       counters.willWritersLeft++;
     });
   }

@@ -523,7 +523,10 @@ export interface Store {
    * @throws what a barrier throws.
    */
   hasAppended(stamp: WriterStamp, publisher: string): Promise<boolean>;
-  /** Forgets a writer that appends nothing more. Resolves when durable. */
+  /**
+   * Forgets a writer that appends nothing more: where `topic` leads, without one in every database.
+   * Resolves when durable.
+   */
   closeWriter(name: string, publisher: string, topic?: string): Promise<void>;
   /** Why appends would not be taken now: full disk, quota, write buffer at its brim, failure. */
   readonly refusal: CodedError | undefined;

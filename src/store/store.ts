@@ -424,8 +424,10 @@ export class LocalStore implements Store {
     return this.#databases.hasAppended(stamp, publisher, (shard) => this.barrier(shard));
   }
 
-  closeWriter(name: string, publisher: string, topic?: string): Promise<void> {
-    return this.#databases.writerShard(publisher, topic).closeWriter(name);
+  async closeWriter(name: string, publisher: string, topic?: string): Promise<void> {
+    const others = topic === undefined ? this.#databases.others(publisher) : [];
+    const logs = [this.#databases.writerShard(publisher, topic), ...others];
+    await Promise.all(logs.map((log) => log.closeWriter(name)));
   }
 
   get isShared(): boolean {
