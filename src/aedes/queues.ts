@@ -174,7 +174,9 @@ export class Queues {
       // What another Aedes brings is new: in the queue its name is one from before that one's start.
       const isOwn = packet.brokerId === connection.broker?.id;
       const known = this.#places.get(name)?.isListed ? undefined : this.#placeOf(client, packet);
-      const found = isOwn ? await this.#orderByName(client, packet) : known;
+      // So is that of an own one in an entry from before this start.
+      const { firstNumber } = this.#state;
+      const found = isOwn ? await this.#orderByName(client, packet, firstNumber) : known;
       claim = await this.#ids.claim(client, packet.messageId ?? 1);
       packet.messageId = claim.messageId;
       await turn.before;
@@ -359,12 +361,17 @@ export class Queues {
     return orders?.get(client);
   }
 
-  async #orderByName(client: string, packet: AedesPacket): Promise<number | undefined> {
+  async #orderByName(
+    client: string,
+    packet: AedesPacket,
+    orderMin = 0,
+  ): Promise<number | undefined> {
     const { brokerId, brokerCounter } = packet;
     if (typeof brokerId !== "string" || brokerCounter === undefined) return undefined;
     const known = this.#placeOf(client, packet);
-    if (known !== undefined) return known;
+    if (known !== undefined && known >= orderMin) return known;
     for await (const { key, value } of this.#state.entries(this.#state.keys.queue(client))) {
+      if (orderOf(key) < orderMin) continue;
       const entry = decodeEntry(key, value);
       if (entry.brokerId === brokerId && entry.brokerCounter === brokerCounter) return orderOf(key);
     }

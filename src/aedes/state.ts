@@ -32,6 +32,7 @@ export class AedesState {
   readonly #shard: MapShard;
   readonly #underWay = new Set<Promise<void>>();
   #nextNumber: number | undefined;
+  #firstNumber = 0;
   /** Bound that is durable. */
   #reserved = 0;
   #isClosed = false;
@@ -46,6 +47,11 @@ export class AedesState {
     return this.#nextNumber !== undefined;
   }
 
+  /** Lower ones were taken before this start. */
+  get firstNumber(): number {
+    return this.#firstNumber;
+  }
+
   /** Of writes. One that is too large counts within its call, long before its promise says so. */
   get failedCount(): number {
     return this.#failedCount;
@@ -55,7 +61,8 @@ export class AedesState {
   async open(): Promise<void> {
     const bound = await this.#shard.get(this.keys.numbers);
     this.#reserved = bound === undefined ? 0 : decodeNumber(bound.key, bound.value);
-    this.#nextNumber ??= this.#reserved + 1;
+    this.#firstNumber ||= this.#reserved + 1;
+    this.#nextNumber ??= this.#firstNumber;
   }
 
   /** Refuses what comes; resolves when what was taken has ended, or has had its time. */

@@ -291,6 +291,23 @@ test("a new message is not taken for a queued one that had its name before a res
   expect(await queued()).toEqual(["new", "last"]);
 });
 
+test("what was stored just before its receiver subscribed is not taken for its namesake of before a restart", async () => {
+  const message = { topic: "t", qos: 2, brokerId: "host", brokerCounter: 1000 } as const;
+  await host.persistence.outgoingEnqueue({ clientId: "away" }, { ...message, payload: "old" });
+  await host.persistence.cleanSubscriptions({ id: "away" });
+  await machine.stop();
+  host = await machine.start();
+  const subscriber = new Subscriber(1);
+  await subscriber.hears("old");
+  const sendLive = await store("new");
+  subscriber.say({ cmd: "subscribe", messageId: 1, subscriptions: [{ topic: "t", qos: 2 }] });
+  await subscriber.hears("suback");
+  Object.assign(host.aedes, { counter: 999 });
+  await sendLive();
+  expect(await subscriber.heardSoFar()).toEqual(["old", "suback", "new"]);
+  expect(await queued()).toEqual(["old", "new", "last"]);
+});
+
 // Aedes sends it without a word to its persistence.
 test("a retained message at QoS 2 is released to a durable client", async () => {
   await host.persistence.storeRetained({ topic: "r", payload: "kept", qos: 2, retain: true });
