@@ -10,6 +10,7 @@
 // Listeners work side by side, as with mqemitter: one may wait for the broker, whose answer comes
 // behind the next messages. Nothing is read while more than `pendingMax` messages are with listeners.
 // What the broker would end the connection for is refused here: the client would send it for ever.
+// Its limits on topics are not announced, and must admit those of Aedes (docs/operating/aedes.md).
 
 import {
   type Cancel,
