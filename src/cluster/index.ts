@@ -43,6 +43,6 @@ export { type MemberSurvey, recoverMember, surveyMember } from "./recovery.ts";
 export { type CopySettings, defaultCopySettings } from "./remote-copy.ts";
 export { RosterClient } from "./roster-client.ts";
 export { rosterGroup } from "./roster-machine.ts";
-export { checkShrinking } from "./shrinking.ts";
+export { checkShrinking, checkStaying } from "./shrinking.ts";
 export { kindMixed } from "./taking-part.ts";
 export { raiseVersion, versionRefusal } from "./upgrade.ts";

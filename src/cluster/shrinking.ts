@@ -52,6 +52,22 @@ export async function checkShrinking(
   check();
 }
 
+/**
+ * The roster does not know whether a site was active before its evacuation. One that never started
+ * would get shards, and a vote in new ones. @throws as `checkShrinking`.
+ */
+export async function checkStaying(
+  { roster: client }: Pick<ClusterNode, "roster">,
+  node: NodeId,
+): Promise<void> {
+  await client.catchUp();
+  if (client.roster.sites.get(node)?.state !== "evacuating") return;
+  if (client.group.status().configuration.voters.includes(node)) return;
+  if ((await client.answering()).includes(node)) return;
+  const fault = `node ${node} holds nothing and does not answer`;
+  throw clusterErrors.refused({ reason: `${fault}: let it go, and join with an empty directory` });
+}
+
 function forgetFault({ group, configuration }: GroupView, look: Look): string | undefined {
   const { roster, node, answering, isLog, board } = look;
   const { voters, learners } = configuration;

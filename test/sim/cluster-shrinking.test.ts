@@ -170,3 +170,20 @@ test("an order without an answer says that its outcome is not known, if a leader
   // By now it leads no more, and knows nobody to ask.
   await expect(order()).rejects.toThrow("ms: start the nodes that are down, and ask again");
 });
+
+test.each(["stay", "cancel"])(
+  "a site that has never started does not become active by a %s behind its evacuation",
+  async (order) => {
+    const { three, port, steer } = await started("never started");
+    const { roster } = nodeOf(three.a);
+    const ids = { siteId: "4".repeat(32), diskId: "d".repeat(32) };
+    const site = { ...ids, name: "d", address: { host: "d", port: 7400 }, zone: "" };
+    await three.clock.complete(roster.change({ kind: "join", site }));
+    await steer("evacuate", 4);
+    // Or it has left before anybody asks.
+    for (const each of three.machines) nodeOf(each).controller.close();
+    const back = order === "stay" ? port.steer("stay", 4) : port.moves!.steer("move-1", "cancel");
+    await expect(three.clock.complete<unknown>(back)).rejects.toThrow("node 4 holds nothing");
+    expect(roster.roster.sites.get(4)?.state).toBe("evacuating");
+  },
+);

@@ -5,6 +5,7 @@ import { type Clock, formatAddress, type ListenAddress } from "../../base/index.
 import {
   type ClusterNode,
   checkShrinking,
+  checkStaying,
   clusterErrors,
   isSameAddress,
   isUnderWay,
@@ -55,7 +56,8 @@ export function clusterPort(member: ClusterNode, { kind, clock, clients }: Shown
       return joined(member, site.siteId);
     },
     steer: async (verb, node) => {
-      if (verb !== "stay") await checkShrinking(member, { kind: verb, node });
+      if (verb === "stay") await checkStaying(member, node);
+      else await checkShrinking(member, { kind: verb, node });
       await roster.change({ kind: verb, node });
     },
     move: (node, address, zone) => move(member, node, { address, zone }),

@@ -7,6 +7,7 @@ import { type Clock, formatAddress } from "../../base/index.ts";
 import {
   type ClusterNode,
   checkShrinking,
+  checkStaying,
   clusterErrors,
   isSettled,
   isUnderWay,
@@ -46,11 +47,12 @@ export function movesPort(member: Member, clock: Clock): MovesPort {
   };
 }
 
-/** What has come is taken back by an evacuation. @throws as `checkShrinking`. */
+/** What has come is taken back by an evacuation, and that by `stay`. @throws as `checkShrinking`. */
 async function checkCancel(member: Member, move: Move): Promise<void> {
   const back = opposite(move, member.roster.roster);
-  if (!isUnderWay(move) || typeof back === "string" || back.kind !== "evacuate") return;
-  await checkShrinking(member, { kind: back.kind, node: back.node });
+  if (!isUnderWay(move) || typeof back === "string") return;
+  if (back.kind === "stay") await checkStaying(member, back.node);
+  if (back.kind === "evacuate") await checkShrinking(member, { kind: back.kind, node: back.node });
 }
 
 function idOf({ number }: Move): string {
