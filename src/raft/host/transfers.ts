@@ -210,8 +210,14 @@ export class SnapshotTransfers {
   }
 
   async #open(group: Group, message: SnapshotMessage, key: string): Promise<void> {
-    const reader = await this.#host.snapshots.latest(group.id);
-    if (reader === undefined) return;
+    const found = await this.#host.snapshots.latest(group.id);
+    if (found === undefined) return;
+    // A recovery that was cut off may have left it with an epoch that never began.
+    const reader: SnapshotReader = {
+      manifest: { ...found.manifest, epoch: group.epoch },
+      read: (chunk) => found.read(chunk),
+      close: () => found.close(),
+    };
     const before = this.#sending.get(key);
     if (before !== undefined) this.#endSending(before);
     const { to } = message;

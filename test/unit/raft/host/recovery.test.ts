@@ -1,4 +1,4 @@
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { silentLogger } from "../../../../src/base/index.ts";
 import { defaultLogSettings, openLog } from "../../../../src/log/index.ts";
 import { type GroupMeta, MetaFile } from "../../../../src/raft/host/meta-file.ts";
@@ -172,5 +172,27 @@ test("a damaged replica is not recovered from", async () => {
     forceRecovery(place, 1, recoveryConfirmation(report)),
   );
   await expect(forced).rejects.toMatchObject({ code: "RAFT_RECOVERY_REFUSED" });
+  await cluster.close();
+});
+
+test("a replica whose recovery was cut off behind its snapshot still sends that to a new member", async () => {
+  const { cluster, ahead, behind } = await withLostMajority();
+  const typed = recoveryConfirmation(await survey(cluster, ahead));
+  const saved = vi.spyOn(MetaFile.prototype, "saved").mockRejectedValueOnce(new Error("cut off"));
+  const forced = offline(cluster, ahead, (place) => forceRecovery(place, 1, typed));
+  await expect(forced).rejects.toThrow("cut off");
+  saved.mockRestore();
+  // It is not said again, for another is back after all.
+  for (const station of [ahead, behind]) await cluster.restart(station);
+  await cluster.until(() => cluster.group(ahead.node).role === "leader");
+  await cluster.propose(cluster.group(ahead.node), "after");
+  cluster.stations.push(await cluster.createStation(4));
+  const joiner = cluster.station(4);
+  await cluster.boot(joiner);
+  for (const station of [ahead, joiner]) await cluster.admitAll(station);
+  await cluster.complete(hostOf(joiner).createGroup({ group: 1, node: 4 }));
+  await cluster.complete(cluster.group(ahead.node).changeMembership({ op: "learner", node: 4 }));
+  await cluster.until(() => cluster.texts(4).length === 16);
+  expect(hostOf(joiner).counters.snapshotsInstalled).toBe(1);
   await cluster.close();
 });
