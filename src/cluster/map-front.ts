@@ -18,8 +18,8 @@ import type {
   MatchPage,
   ShardRequest,
 } from "../store/index.ts";
-import { errorOf, TransactionRunner, withOwnValues } from "../store/index.ts";
-import { requestBytes } from "./core/request-codec.ts";
+import { errorOf, storeErrors, TransactionRunner, withOwnValues } from "../store/index.ts";
+import { partsMax, requestBytes } from "./core/request-codec.ts";
 
 /** Sends a request on its way; `done` runs once. */
 export type Ask = (request: ShardRequest, done: Decided) => void;
@@ -83,6 +83,10 @@ export class MapFront implements MapShard {
   ): void {
     const refusal = admission === "admitted" ? undefined : this.#replica.roomRefusal(writes);
     if (refusal !== undefined) return done(refusal, 0);
+    // No leader would read it, and it would hold up all behind it for good.
+    if (Math.max(writes.length, guards.length) > partsMax) {
+      return done(storeErrors.limitReached({ limit: "keys of a write", max: partsMax }), 0);
+    }
     this.#write({ kind: "write", writes, guards }, writes, done);
   }
 

@@ -48,3 +48,16 @@ test.each([
     expect(codes).toEqual(["STORE_ENTRY_TOO_LARGE", undefined]);
   },
 );
+
+test("a write of more rows than a leader reads is refused at once, and holds up no other", async () => {
+  const three = new ReplicaThree("rows");
+  onTestFinished(() => three.close());
+  const { clock } = three.world;
+  const shard = (await clock.complete(three.open({ shards: 1 }))).state("k");
+  const write = (count: number) => {
+    const writes = Array.from({ length: count }, (_, at) => ({ key: `${at}`, value: undefined }));
+    return new Promise((resolve) => shard.write(writes, [], (error) => resolve(error?.code)));
+  };
+  const codes = await clock.complete(Promise.all([65_537, 1].map(write)));
+  expect(codes).toEqual(["STORE_LIMIT_REACHED", undefined]);
+});

@@ -17,7 +17,7 @@ import {
 export class NoRequest extends Error {}
 
 /** Parts of one request, such as keys; far above what a transaction may have. */
-const partsMax = 65_536;
+export const partsMax = 65_536;
 const forms: readonly TtvForm[] = ["raw", "v4", "v5"];
 const requestKinds = [
   ...(["append", "claim", "release", "open_writer", "close_writer"] as const),
