@@ -128,6 +128,11 @@ export class WriteTurn {
     return this.#before === undefined;
   }
 
+  /** For who writes outside of the turn's run. */
+  clearWay({ buffer }: ConnectionOutput): void {
+    if (buffer.pendingBytes > 0) this.#before?.();
+  }
+
   add(output: ConnectionOutput): void {
     this.#dirty.push(output);
     this.#nextRun.plan();
@@ -483,11 +488,13 @@ export class ConnectionOutput implements Holder {
   /** The network has taken everything. */
   drained(): void {
     this.#reclaim();
+    this.#turn.clearWay(this);
     this.flush();
   }
 
   /** The last write; what was lent to the network is its own now. */
   finish(): void {
+    this.#turn.clearWay(this);
     this.#writePutOff();
     this.buffer.drain((bytes) => {
       this.#turn.counters.bytesSent += bytes.length;

@@ -369,7 +369,7 @@ function filled(unsentBytes: number, before?: () => void) {
   const { clock, total, holder } = plot();
   const crowd = [holder(), holder()] as const;
   const [write, onRoom] = [vi.fn(), vi.fn()];
-  const transport = { remote: "", unsentBytes, write } as unknown as ByteConnection;
+  const transport = { remote: "", unsentBytes, write, end: vi.fn() } as unknown as ByteConnection;
   const parts = { clock, total, pool: createChunkPool(), counters: createBrokerCounters() };
   const output = new ConnectionOutput(new WriteTurn(parts, before), transport, 1e6, onRoom);
   total.count(crowd[0], 0.8 * totalBytes);
@@ -458,4 +458,11 @@ test("however holders change their classes, each has all its room again when the
       }
     }),
   );
+});
+
+test.each(["drained", "finish"] as const)("other nodes are written to first by %s too", (call) => {
+  const before = vi.fn();
+  const { output, write } = filled(0, before);
+  output[call]();
+  expect(before).toHaveBeenCalledBefore(write);
 });
