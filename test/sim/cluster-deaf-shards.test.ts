@@ -472,3 +472,41 @@ test("what waited there for members that have left does not come again in a late
   await clock.advance(2_000);
   expect(next.payloads("t")).toEqual([]);
 });
+
+test.each(["all others", "the dealer"])(
+  "QoS 2 that waited at a node cut off from %s does not come again behind the end of its group",
+  async (cut) => {
+    const qos = 2;
+    const started = await start("given up", (store) => store.state(group).number);
+    const { cluster, clock, shard, idOf, leader, other, late } = started;
+    const first = await SimClient.connect(leader, idOf("first"));
+    await first.ask(subscribePacket(group, qos), "suback");
+    const member = await SimClient.connect(late, idOf("member"), clean);
+    await member.ask(subscribePacket(group, qos), "suback");
+    const publisher = await SimClient.connect(other, idOf("publisher"), clean);
+    const hear = late.deafen(shard);
+    const heals = [hear];
+    if (cut === "the dealer") {
+      heals.push(cluster.cut(late, [leader]));
+      await clock.advance(3_000);
+    }
+    for (const packetId of [1, 2]) {
+      publisher.say(publishPacket("t", `${packetId}`, qos, { packetId }));
+    }
+    const got = () => [...first.payloads("t"), ...member.payloads("t")].sort();
+    await clock.runUntil(() => got().length === 2, 20_000);
+    await clock.advance(100);
+    if (cut === "all others") heals.push(cluster.cut(late));
+    first.say(unsubscribe);
+    const groups = () => sessionsAt(leader).sharedGroups.list({}, { countMax: 1 }).groups;
+    await clock.runUntil(() => groups().length === 0, 30_000);
+    await clock.advance(1_000);
+    for (const heal of heals) heal();
+    await clock.advance(10_000);
+    expect(got()).toEqual(["1", "2"]);
+    await (await SimClient.connect(other, idOf("keeper"))).ask(subscribePacket("t", 1), "suback");
+    publisher.say(publishPacket("t", "3", qos, { packetId: 3 }));
+    await clock.advance(1_000);
+    expect(got()).toEqual(["1", "2", "3"]);
+  },
+);

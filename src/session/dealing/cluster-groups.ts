@@ -86,7 +86,10 @@ export class ClusterGroups implements NodeGroups {
     });
     nodes.onPeersChanged((node, isReached) => {
       for (const dealer of this.#dealers.values()) dealer.lost(node);
-      if (isReached) for (const desk of this.#desks.values()) desk.rejoined();
+      for (const desk of this.#desks.values()) {
+        if (isReached) desk.rejoined(node);
+        else desk.lost(node);
+      }
     });
   }
 

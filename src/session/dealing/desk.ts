@@ -122,8 +122,13 @@ export class Desk implements MemberGroup {
     if (seat !== undefined) this.#unseat(seat);
   }
 
+  lost(node: number): void {
+    if (node === this.#dealer?.node) this.live.dealerLost();
+  }
+
   /** A node is reached anew: its dealer may have given up the members here. */
-  rejoined(): void {
+  rejoined(node: number): void {
+    if (node === this.#dealer?.node) this.live.dealerSettled();
     if (this.#seats.values().every(keepsGroup)) return;
     this.#toldSeat = 0;
     this.#heardSeat = 0;
@@ -161,6 +166,7 @@ export class Desk implements MemberGroup {
   round(node: number, { epoch, isFirst, figures, forgotten, deals }: Round): Report | undefined {
     if (isFirst ? epoch < (this.epoch ?? 0) : epoch !== this.epoch) return undefined;
     this.#dealer = { node, epoch };
+    this.live.dealerSettled();
     this.#parts.stir();
     // What the group had lost before this node first heard of it may have been told elsewhere.
     const missedCount = figures.dropped - (this.figures ?? figures).dropped;
@@ -196,6 +202,7 @@ export class Desk implements MemberGroup {
   /** The group is not stored any more: nobody will ask. */
   ended(): void {
     this.#dealer = undefined;
+    this.live.dealerSettled();
     this.#parts.stir();
     this.figures = undefined;
     for (const ticket of this.#hands.keys()) this.#forget(ticket);

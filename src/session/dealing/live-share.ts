@@ -23,7 +23,7 @@ type Waiting = {
   readonly message: Ttv;
   /** Of one that is stored, by the routes when it came. They may change while it waits. */
   readonly shard: ShardNumber | undefined;
-  /** It is stored, and all members have left since: its group may have dealt it, and ended. */
+  /** It is stored, and the members have left or may be given up: its group may have dealt it. */
   isLeft?: boolean;
 };
 
@@ -36,6 +36,8 @@ export class LiveShare extends SharedGroup {
   /** Of the first that wait: they came before the barrier that is under way. */
   #askedCount = 0;
   #isDeciding = false;
+  /** The dealer is not reached, and may end the group under the members here. */
+  #isCut = false;
   /** The last reason to doubt the start that this replica shows, until a barrier has ended it. */
   #doubt: { readonly isHeard: () => boolean } | undefined;
 
@@ -65,6 +67,24 @@ export class LiveShare extends SharedGroup {
    */
   doubt(isHeard: () => boolean): void {
     this.#doubt = { isHeard };
+  }
+
+  dealerLost(): void {
+    this.#isCut = true;
+  }
+
+  /** A dealer is reached, or the group has ended: what comes from now on is not in doubt for that. */
+  dealerSettled(): void {
+    this.#passWhileCut();
+    this.#isCut = false;
+  }
+
+  /** At QoS 1 twice is better than never. */
+  #passWhileCut(): void {
+    if (!this.#isCut) return;
+    for (const waiting of this.#waiting) {
+      waiting.isLeft ||= waiting.shard !== undefined && waiting.message.qos !== 1;
+    }
   }
 
   override deliver(message: Ttv, _subscriptions: readonly Subscription[], stored: boolean): void {
@@ -112,6 +132,7 @@ export class LiveShare extends SharedGroup {
         continue;
       }
       if (!isOpen && this.#doubt === ending) this.#doubt = undefined;
+      this.#passWhileCut();
       // Out of the account first: dealing may make queues give way, this one too.
       const decided = this.#waiting.splice(0, this.#askedCount);
       for (const { message } of decided) this.#account.remove(message);
