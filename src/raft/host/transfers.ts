@@ -210,12 +210,17 @@ export class SnapshotTransfers {
   }
 
   async #open(group: Group, message: SnapshotMessage, key: string): Promise<void> {
-    const found = await this.#host.snapshots.latest(group.id);
+    // Else the peer would wait for as long as none is due.
+    const renew = (error: unknown): never => {
+      if (isCodedError(error, "RAFT_SNAPSHOT_DAMAGED")) this.#guard(group.checkpoint());
+      throw error;
+    };
+    const found = await this.#host.snapshots.latest(group.id).catch(renew);
     if (found === undefined) return;
     // A recovery that was cut off may have left it with an epoch that never began.
     const reader: SnapshotReader = {
       manifest: { ...found.manifest, epoch: group.epoch },
-      read: (chunk) => found.read(chunk),
+      read: (chunk) => found.read(chunk).catch(renew),
       close: () => found.close(),
     };
     const before = this.#sending.get(key);

@@ -548,3 +548,24 @@ test("what was cut before it was durable is released once it is, also in a small
   expect(log!.range(1)?.firstIndex ?? Number.POSITIVE_INFINITY).toBeGreaterThan(startIndex);
   await cluster.close();
 });
+
+test.each(["manifest", "data"])("a leader whose snapshot's %s rots takes another", async (what) => {
+  const cluster = new RaftCluster();
+  await cluster.form(3);
+  const leader = await cluster.leader();
+  const behind = cluster.stations.find(({ node }) => node !== leader.node) as Station;
+  cluster.stop(behind, "power");
+  await cluster.clock.advance(5_000);
+  for (let count = 0; count < 20; count++) await cluster.propose(leader, `text ${count}`);
+  await cluster.complete(leader.checkpoint());
+  await cluster.propose(leader, "last");
+  const { disk } = cluster.station(leader.node);
+  const folder = `${raftDir}/snapshots/00000001`;
+  const file = (await cluster.complete(disk.list(folder))).find(({ name }) =>
+    name.startsWith(what),
+  );
+  disk.garble(`${folder}/${file?.name}`, 20, 4);
+  await cluster.restart(behind);
+  await cluster.until(() => cluster.texts(behind.node).length === 21);
+  await cluster.close();
+});
