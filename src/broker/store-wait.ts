@@ -6,7 +6,7 @@
 // one outage: a message that meets another refusal begins it anew. Where no gate tells of the
 // end (writes that fail, a state that may not grow), two waits without a fault do.
 
-import type { Cancel } from "../base/index.ts";
+import type { Cancel, CodedError } from "../base/index.ts";
 import type { PublishQueueParts } from "./publish-parts.ts";
 
 export interface StoreWaitOwner {
@@ -27,8 +27,8 @@ export class StoreWait {
   #lastFaultMs = 0;
   #isWaiting = false;
   #topic: string | undefined;
-  /** What the gate of that topic said when the time was over. It names a group that is full. */
-  #reason: string | undefined;
+  /** What the gate of that topic said when the time was over. */
+  #refusal: CodedError | undefined;
   #cancelWait: Cancel | undefined;
   #cancelRetry: Cancel | undefined;
   #cancelDeadline: Cancel | undefined;
@@ -64,11 +64,14 @@ export class StoreWait {
     this.#lastFaultMs = this.#parts.clock.elapsedMs();
   }
 
-  /** A message is to be written, and none is held: the time so far counts if its outage is the same. */
+  /** A message is to be written, and none is held: the time counts on if its outage is the same. */
   turnTo(topic: string): void {
     if (this.#sinceMs === undefined || topic === this.#topic) return;
-    if (this.#parts.path.store.refusalOf(topic)?.message !== this.#reason) this.taken();
-    else this.#forgetOldFault();
+    if (isSameOutage(this.#parts.path.store.refusalOf(topic), this.#refusal)) {
+      this.#forgetOldFault();
+    } else {
+      this.taken();
+    }
   }
 
   #forgetOldFault(): void {
@@ -101,7 +104,7 @@ export class StoreWait {
     }
     this.#cancelDeadline ??= clock.schedule(this.restMs, () => {
       this.#cancelDeadline = undefined;
-      this.#reason = path.store.refusalOf(this.#topic ?? topic)?.message;
+      this.#refusal = path.store.refusalOf(this.#topic ?? topic);
       // It would end the wait, which has to see the store open for the time to begin anew.
       this.#stopRetry();
       this.#owner.waitEnded();
@@ -116,7 +119,7 @@ export class StoreWait {
   end(): void {
     this.#isWaiting = false;
     this.#topic = undefined;
-    this.#reason = undefined;
+    this.#refusal = undefined;
     this.#cancelWait?.();
     this.#cancelWait = undefined;
     this.#cancelDeadline?.();
@@ -128,4 +131,9 @@ export class StoreWait {
     this.#cancelRetry?.();
     this.#cancelRetry = undefined;
   }
+}
+
+/** Not by their messages: that of a low volume says how much is left. */
+function isSameOutage(one: CodedError | undefined, other: CodedError | undefined): boolean {
+  return one?.code === other?.code && one?.details.group === other?.details.group;
 }

@@ -347,3 +347,16 @@ test.each([
     expect(p.take()).toEqual(["puback #3 0x10"]);
   },
 );
+
+test("the wait that a low volume has used up counts on while its free bytes change", async () => {
+  const world = await BrokerWorld.start();
+  (await world.connect("s", durable)).subscribe("+");
+  const p = await world.connect("p");
+  world.store.refusal = storeErrors.volumeLow({ dir: "data", freeBytes: 9_000 });
+  p.publish("a", "refused", { id: 1 });
+  await world.advance(15_100);
+  world.store.refusal = storeErrors.volumeLow({ dir: "data", freeBytes: 8_000 });
+  p.publish("b", "refused", { id: 2 });
+  await world.advance();
+  expect(p.take()).toEqual(["puback #1 0x97", "puback #2 0x97"]);
+});
