@@ -210,17 +210,14 @@ export class SnapshotTransfers {
   }
 
   async #open(group: Group, message: SnapshotMessage, key: string): Promise<void> {
-    // Else the peer would wait for as long as none is due.
-    const renew = (error: unknown): never => {
-      if (isCodedError(error, "RAFT_SNAPSHOT_DAMAGED")) this.#guard(group.checkpoint());
-      throw error;
-    };
-    const found = await this.#host.snapshots.latest(group.id).catch(renew);
+    const found = await this.#host.snapshots
+      .latest(group.id)
+      .catch((error: unknown) => this.#unreadable(group, key, error));
     if (found === undefined) return;
     // A recovery that was cut off may have left it with an epoch that never began.
     const reader: SnapshotReader = {
       manifest: { ...found.manifest, epoch: group.epoch },
-      read: (chunk) => found.read(chunk).catch(renew),
+      read: (chunk) => found.read(chunk).catch((error) => this.#unreadable(group, key, error)),
       close: () => found.close(),
     };
     const before = this.#sending.get(key);
@@ -229,6 +226,16 @@ export class SnapshotTransfers {
     const sending = { group, to, reader, next: 0, until: 0, isBusy: false, idleTicks: 0 };
     this.#sending.set(key, sending);
     this.#sendOffer(sending, message);
+  }
+
+  /** A damaged one is replaced, or the peer would wait for as long as none is due. */
+  #unreadable(group: Group, key: string, error: unknown): never {
+    if (!isCodedError(error, "RAFT_SNAPSHOT_DAMAGED")) throw error;
+    // The peer asks again and again: each time would cost a snapshot, and put off the next offer.
+    const sending = this.#sending.get(key);
+    if (sending !== undefined) this.#endSending(sending);
+    this.#guard(group.checkpoint());
+    throw error;
   }
 
   #sendOffer({ group, to, reader }: Sending, message: SnapshotMessage): void {

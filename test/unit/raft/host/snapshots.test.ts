@@ -549,23 +549,33 @@ test("what was cut before it was durable is released once it is, also in a small
   await cluster.close();
 });
 
-test.each(["manifest", "data"])("a leader whose snapshot's %s rots takes another", async (what) => {
-  const cluster = new RaftCluster();
-  await cluster.form(3);
-  const leader = await cluster.leader();
-  const behind = cluster.stations.find(({ node }) => node !== leader.node) as Station;
-  cluster.stop(behind, "power");
-  await cluster.clock.advance(5_000);
-  for (let count = 0; count < 20; count++) await cluster.propose(leader, `text ${count}`);
-  await cluster.complete(leader.checkpoint());
-  await cluster.propose(leader, "last");
-  const { disk } = cluster.station(leader.node);
-  const folder = `${raftDir}/snapshots/00000001`;
-  const file = (await cluster.complete(disk.list(folder))).find(({ name }) =>
-    name.startsWith(what),
-  );
-  disk.garble(`${folder}/${file?.name}`, 20, 4);
-  await cluster.restart(behind);
-  await cluster.until(() => cluster.texts(behind.node).length === 21);
-  await cluster.close();
-});
+test.each(["manifest", "data"])(
+  "a leader whose snapshot's %s rots takes one more",
+  async (what) => {
+    const cluster = new RaftCluster();
+    await cluster.form(3);
+    const leader = await cluster.leader();
+    const behind = cluster.stations.find(({ node }) => node !== leader.node) as Station;
+    cluster.stop(behind, "power");
+    await cluster.clock.advance(5_000);
+    for (let count = 0; count < 20; count++) await cluster.propose(leader, `text ${count}`);
+    await cluster.complete(leader.checkpoint());
+    await cluster.propose(leader, "last");
+    const { disk } = cluster.station(leader.node);
+    const folder = `${raftDir}/snapshots/00000001`;
+    const file = (await cluster.complete(disk.list(folder))).find(({ name }) =>
+      name.startsWith(what),
+    );
+    disk.garble(`${folder}/${file?.name}`, 20, 4);
+    const { counters } = hostOf(cluster.station(leader.node));
+    const takenBefore = counters.snapshotsTaken;
+    await cluster.restart(behind);
+    for (let count = 0; count < 100 && cluster.texts(behind.node).length === 0; count++) {
+      await cluster.propose(leader, "meanwhile");
+      await cluster.clock.advance(200);
+    }
+    expect(cluster.texts(behind.node)).toContain("last");
+    expect(counters.snapshotsTaken - takenBefore).toBe(1);
+    await cluster.close();
+  },
+);
