@@ -3,8 +3,9 @@
 //
 // Keeps: the time counts from when the store began to refuse, and begins anew when it has taken
 // something: a client whose messages come one by one must not wait anew for each. It is the time of
-// one outage: a message that meets another refusal begins it anew. Where no gate tells of the
-// end (writes that fail, a state that may not grow), two waits without a fault do.
+// one outage: a message that meets another refusal begins it anew, so who goes to and fro between
+// two full groups waits at each change. Where no gate tells of the end (writes that fail, a state
+// that may not grow), two waits without a fault do.
 
 import type { Cancel, CodedError } from "../base/index.ts";
 import type { PublishQueueParts } from "./publish-parts.ts";

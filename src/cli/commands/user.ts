@@ -2,9 +2,9 @@
 // takes the file at its next reload (SIGHUP); without it users in a node's store (`user-node.ts`).
 //
 // The file is written beside itself and renamed: a reader finds the old one or the new one. The one
-// beside it is the lock as well, under which the old one is read: no change undoes another. A new file
-// has mode 0600; a known one keeps its group's right to read it and, by root, its owner, so that the
-// broker can go on reading it. Nobody else can.
+// beside it is the lock as well, under which the old one is read: no change undoes another. A new
+// file has mode 0600; a known one keeps its group's right to read it and, by root, its owner, so
+// that the broker can go on reading it. Nobody else can.
 // Passwords come from standard input, never from the command line, which other users can see.
 
 import { isUtf8 } from "node:buffer";

@@ -47,7 +47,7 @@ export function movesPort(member: Member, clock: Clock): MovesPort {
   };
 }
 
-/** What has come is taken back by an evacuation, and that by `stay`. @throws as `checkShrinking`. */
+/** An evacuation undoes a join, and `stay` undoes it. @throws as `checkShrinking`. */
 async function checkCancel(member: Member, move: Move): Promise<void> {
   const back = opposite(move, member.roster.roster);
   if (!isUnderWay(move) || typeof back === "string") return;

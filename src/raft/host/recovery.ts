@@ -206,7 +206,7 @@ function checkRecoverable(report: ReplicaReport, typed: string): void {
   if (typed !== wanted) refuse(`it takes the words "${wanted}"`);
 }
 
-// Offers of a snapshot name the epoch it was stored with.
+// A stored snapshot names the epoch of its group.
 async function rewriteSnapshot(stores: GroupStores, group: number, epoch: number): Promise<void> {
   const reader = await stores.snapshots.latest(group);
   if (reader === undefined) return;

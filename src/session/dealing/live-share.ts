@@ -73,7 +73,7 @@ export class LiveShare extends SharedGroup {
     this.#isCut = true;
   }
 
-  /** A dealer is reached, or the group has ended: what comes from now on is not in doubt for that. */
+  /** A dealer is reached, or the group has ended: what comes from now on is not in doubt. */
   dealerSettled(): void {
     this.#passWhileCut();
     this.#isCut = false;
