@@ -12,6 +12,7 @@ import {
   nodeNetwork,
   silentLogger,
   systemClock,
+  systemRandom,
 } from "../../base/index.ts";
 import type { Hooks } from "../../broker/index.ts";
 import { MemoryCatalogue, MemoryMachine, memorySegmentBytes } from "../../store/index.ts";
@@ -352,6 +353,7 @@ class LocalBroker implements EmbeddedBroker {
     const { hooks: given = [] } = this.#options;
     const hooks = [...[given].flat(), this.#events.hooks];
     if (machine === undefined) return { clock, network, logger, hooks };
+    const seeded = machine.nextRandom();
     return {
       hooks,
       clock,
@@ -359,7 +361,8 @@ class LocalBroker implements EmbeddedBroker {
       logger,
       kv: machine.kv.attach(),
       disk: machine.disk.attach(),
-      random: machine.nextRandom(),
+      // Bytes become API keys, nonces and client ids, which no seed may give away.
+      random: { below: (limit) => seeded.below(limit), bytes: systemRandom.bytes },
     };
   }
 }

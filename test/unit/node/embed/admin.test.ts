@@ -1,0 +1,34 @@
+// The HTTP interface of a whole node, inside the test's process.
+
+import { expect, test } from "vitest";
+import type { EmbeddedBroker } from "../../../../src/node/index.ts";
+import { connectTo, openBroker } from "../../../support/embedded.ts";
+
+const admin = { enabled: true, port: 0 };
+
+/** With the first key, or `key`. */
+function askerOf(broker: EmbeddedBroker, key = broker.admin?.firstKey) {
+  const headers = { authorization: `Bearer ${key}`, "content-type": "application/json" };
+  return async (method: string, path: string, body?: object) => {
+    const url = `http://127.0.0.1:${broker.admin?.port}/api/v1${path}`;
+    const response = await fetch(url, {
+      method,
+      headers,
+      body: body ? JSON.stringify(body) : null,
+    });
+    const text = await response.text();
+    return { status: response.status, json: text === "" ? {} : JSON.parse(text) };
+  };
+}
+
+test("no secret of a broker in memory follows from its seed", async () => {
+  const one = await openBroker({ settings: { admin } });
+  const other = await openBroker({ settings: { admin } });
+  expect((await askerOf(one)("GET", "/keys")).status).toBe(200);
+  expect((await askerOf(one, other.admin?.firstKey)("GET", "/keys")).status).toBe(401);
+  const assignedAt = async (broker: EmbeddedBroker): Promise<string> => {
+    await connectTo(broker, { clientId: "" });
+    return (await askerOf(broker)("GET", "/clients")).json.items[0].clientId;
+  };
+  expect(await assignedAt(one)).not.toBe(await assignedAt(other));
+});
