@@ -177,7 +177,7 @@ class Api {
     this.#handlers = {
       ...nodeHandlers(host, tasks, clock),
       ...sessionHandlers(running, { clock, tasks, totals }),
-      ...messageHandlers(running, clock, totals),
+      ...messageHandlers(running, clock, totals, settings.publishLimits),
       ...storageHandlers(running),
       ...userHandlers(running),
       ...clusterHandlers(running),

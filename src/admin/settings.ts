@@ -1,5 +1,14 @@
 // Settings of the admin room, plain data.
 
+/** What a client may publish: so much may the key of a user. */
+export type PublishLimits = {
+  readonly maxPacketSizeBytes: number;
+  readonly topicLevelsMax: number;
+  readonly userPropertiesMax: number;
+  readonly refuseControlCharacters: boolean;
+  readonly retainAvailable: boolean;
+};
+
 export type AdminSettings = {
   readonly host: string;
   readonly port: number;
@@ -11,4 +20,5 @@ export type AdminSettings = {
   /** Beyond: refused with 429. Each may hold a body. */
   readonly requestsMax: number;
   readonly auditBytesMax: number;
+  readonly publishLimits: PublishLimits;
 };

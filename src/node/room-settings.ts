@@ -178,7 +178,7 @@ export function sessionSettings({ mqtt, sessions, cluster }: Settings): SessionS
   };
 }
 
-export function adminSettings({ admin }: Settings): AdminSettings {
+export function adminSettings({ admin, mqtt }: Settings): AdminSettings {
   return {
     host: admin.host,
     port: admin.port,
@@ -187,6 +187,7 @@ export function adminSettings({ admin }: Settings): AdminSettings {
     bodyBytesMax: admin.bodyBytesMax,
     requestsMax: admin.requestsMax,
     auditBytesMax: admin.auditBytesMax,
+    publishLimits: mqtt,
   };
 }
 

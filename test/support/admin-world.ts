@@ -42,6 +42,10 @@ export const adminSettings: AdminSettings = {
   bodyBytesMax: 64 * 1024,
   requestsMax: 8,
   auditBytesMax: 64 * 1024,
+  publishLimits: {
+    ...{ maxPacketSizeBytes: 1024 * 1024, topicLevelsMax: 128, userPropertiesMax: 64 },
+    ...{ refuseControlCharacters: false, retainAvailable: true },
+  },
 };
 
 export type Answer = {

@@ -21,6 +21,8 @@ import {
 import { checkRange, countHistory, type HistoryPosition, readHistory } from "../history.ts";
 import { withoutKeys } from "../keys.ts";
 import { messageView, payloadShown } from "../message-view.ts";
+import type { OutgoingMessage } from "../ports.ts";
+import type { PublishLimits } from "../settings.ts";
 import type { Totals } from "../totals.ts";
 
 export type MessageHandlers = Handlers<
@@ -32,7 +34,12 @@ const pageBytesMax = 8 * 1024 * 1024;
 /** Each is read and decoded to be counted. */
 const retainedPerStepMax = 100;
 
-export function messageHandlers(running: Running, clock: Clock, totals: Totals): MessageHandlers {
+export function messageHandlers(
+  running: Running,
+  clock: Clock,
+  totals: Totals,
+  limits: PublishLimits,
+): MessageHandlers {
   return {
     listRetained: async ({ query }, caller, isAbandoned) => {
       const show = payloadShown(query.payload, caller);
@@ -62,7 +69,7 @@ export function messageHandlers(running: Running, clock: Clock, totals: Totals):
       if (user !== undefined && !(await running().access.rightsOf(user))("publish", topic)) {
         throw denied("write", topic);
       }
-      await running().publish({
+      const message: OutgoingMessage = {
         topic,
         payload:
           payloadBase64 === undefined ? Buffer.from(payload) : Buffer.from(payloadBase64, "base64"),
@@ -75,7 +82,9 @@ export function messageHandlers(running: Running, clock: Clock, totals: Totals):
             ? undefined
             : parseTopicName(body.responseTopic, topicLimitsHighest),
         userProperties: body.userProperties ?? [],
-      });
+      };
+      if (user !== undefined) checkLimits(message, limits);
+      await running().publish(message);
       return { done: true };
     },
     queryHistory: async ({ query }, caller, isAbandoned) => {
@@ -108,6 +117,25 @@ export function messageHandlers(running: Running, clock: Clock, totals: Totals):
       return totals.page({ page, count }, { query, caller, isAbandoned });
     },
   };
+}
+
+/** Subscribers rely on them: some end their connection at a control character. */
+function checkLimits(message: OutgoingMessage, limits: PublishLimits): void {
+  const { topic, payload, contentType = "", responseTopic = "", userProperties } = message;
+  const texts = [topic, contentType, responseTopic, ...userProperties.flat()];
+  const sizeBytes = texts.reduce((sum, text) => sum + Buffer.byteLength(text), payload.length);
+  const isBeyond = {
+    maxPacketSize: sizeBytes > limits.maxPacketSizeBytes,
+    topicLevelsMax: topic.split("/").length > limits.topicLevelsMax,
+    userPropertiesMax: userProperties.length > limits.userPropertiesMax,
+    refuseControlCharacters:
+      limits.refuseControlCharacters && texts.some((text) => /\p{Cc}/u.test(text)),
+    retainAvailable: message.retain && !limits.retainAvailable,
+  };
+  const [key] = Object.entries(isBeyond).find(([, is]) => is) ?? [];
+  if (key === undefined) return;
+  const reason = `mqtt.${key} lets no client publish this, nor the key of a user`;
+  throw adminErrors.inputInvalid({ reason });
 }
 
 type IsShown = (topic: string) => boolean;

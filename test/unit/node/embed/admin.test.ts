@@ -32,3 +32,37 @@ test("no secret of a broker in memory follows from its seed", async () => {
   };
   expect(await assignedAt(one)).not.toBe(await assignedAt(other));
 });
+
+test("the key of a user publishes within the limits of clients; an operator is not bound", async () => {
+  const mqtt = {
+    ...{ refuseControlCharacters: true, retainAvailable: false, topicLevelsMax: 3 },
+    ...{ maxPacketSize: "64KiB", userPropertiesMax: 1 },
+  };
+  const broker = await openBroker({ settings: { admin, mqtt } });
+  const operator = askerOf(broker);
+  const made = await operator("POST", "/keys", { name: "p", role: "operator", user: "panel" });
+  const user = askerOf(broker, made.json.secret);
+  const pair = ["k", "v"];
+  for (const beyond of [
+    { topic: "a\u0001" },
+    { topic: "a/b/c/d" },
+    { contentType: "\u0001" },
+    { responseTopic: "\u0001" },
+    { userProperties: [["k", "\u0001"]] },
+    { userProperties: [pair, pair] },
+    { retain: true },
+    { payload: "x".repeat(64 * 1024) },
+  ]) {
+    const body = { topic: "a", ...beyond };
+    const statuses = [
+      await user("POST", "/publish", body),
+      await operator("POST", "/publish", body),
+    ];
+    expect(
+      statuses.map(({ status }) => status),
+      Object.keys(beyond).join(),
+    ).toEqual([400, 200]);
+  }
+  const within = { topic: "a/b/c", payload: "\u0001", userProperties: [pair] };
+  expect((await user("POST", "/publish", within)).status).toBe(200);
+});
