@@ -358,7 +358,7 @@ class Api {
       role: caller.role,
       remote: caller.remote,
       operation: name,
-      target: targetOf(parseSegments(context.req.param()), body),
+      target: targetOf(parseSegments(context.req.param()), context.req.query(), body),
       status: problem?.status ?? 200,
       code: problem?.code,
     };
@@ -388,23 +388,25 @@ type Audited = {
   readonly error: unknown;
 };
 
-/** Names in a body that say what a change is about; never what it carries. */
-const telling = ["clientId", "clientIdPrefix", "topic", "filter", "name", "kind", "state"] as const;
-const tellingSwitches = ["backlog", "dropped", "all"] as const;
+/** Names in a query or body that say what a change is about; never what it carries. */
+const telling = [
+  ...["clientId", "clientIdPrefix", "topic", "name", "kind", "database", "filter", "state"],
+  ...["role", "user", "untilUs", "backlog", "dropped", "all"],
+];
 const targetLengthMax = 200;
 
-function targetOf(params: Readonly<Record<string, string>>, body: unknown): string {
+type Texts = Readonly<Record<string, string>>;
+
+function targetOf(params: Texts, query: Texts, body: unknown): string {
   const said = (typeof body === "object" && body !== null ? body : {}) as Record<string, unknown>;
   const names = telling.flatMap((key) => {
-    const value = said[key];
-    return typeof value === "string" ? [`${key}=${value}`] : [];
+    const value = said[key] ?? query[key];
+    return value === undefined || typeof value === "object" ? [] : [`${key}=${value}`];
   });
-  const switches = tellingSwitches.flatMap((key) =>
-    typeof said[key] === "boolean" ? [`${key}=${said[key]}`] : [],
-  );
-  // First: no long name pushes it out.
+  // First: no long name pushes them out.
   const dry = said.dryRun === true ? ["(dry run)"] : [];
-  const parts = [...dry, ...Object.values(params), ...names, ...switches];
+  const forced = said.force === true || query.force === "true" ? ["(forced)"] : [];
+  const parts = [...dry, ...forced, ...Object.values(params), ...names];
   return withoutKeys(parts.join(" ")).slice(0, targetLengthMax);
 }
 

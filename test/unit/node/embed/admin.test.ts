@@ -66,3 +66,24 @@ test("the key of a user publishes within the limits of clients; an operator is n
   const within = { topic: "a/b/c", payload: "\u0001", userProperties: [pair] };
   expect((await user("POST", "/publish", within)).status).toBe(200);
 });
+
+test("the audit log names the database, filter and role of a change, and that it was forced", async () => {
+  const ask = askerOf(await openBroker({ settings: { admin } }));
+  await ask("POST", "/databases", { name: "old" });
+  await ask("POST", "/tasks", { kind: "drop", database: "old", untilUs: 5, force: true });
+  await ask("DELETE", "/holds/backup?database=old");
+  await ask("DELETE", "/databases/old?force=false");
+  await ask("DELETE", "/databases/old?force=true");
+  await ask("DELETE", "/sessions/c/subscriptions?filter=a/b");
+  await ask("POST", "/keys", { name: "p", role: "operator", user: "panel" });
+  const { items } = (await ask("GET", "/audit")).json;
+  expect(items.map(({ target }: { target: string }) => target).sort()).toEqual([
+    "(forced) kind=drop database=old untilUs=5",
+    "(forced) old",
+    "backup database=old",
+    "c filter=a/b",
+    "name=old",
+    "name=p role=operator user=panel",
+    "old",
+  ]);
+});
