@@ -1,5 +1,6 @@
 // Tasks: those of this node, and on a cluster its moves, which are of all nodes and for admins.
 
+import { storeErrors } from "../../store/index.ts";
 import { parseTopicFilter, topicLimitsHighest } from "../../topic/index.ts";
 import { listOfNodes } from "../all-nodes.ts";
 import * as answers from "../contract/answers.ts";
@@ -26,10 +27,14 @@ export function taskHandlers(host: AdminHost, tasks: Tasks, running: Running): T
       listOfNodes(host, "tasks", answers.task, [...(moves()?.list() ?? []), ...tasks.list()]),
     getTask: ({ params: { task } }) => (movesOf(task) ?? tasks).get(task),
     startTask: ({ body: { kind, ...options } }, caller) => {
-      running();
+      const { operator } = running();
       if (kind === "drop") checkRole(caller, "admin", "to drop what is stored");
       if (options.filter !== undefined) parseTopicFilter(options.filter, topicLimitsHighest);
       checkRange(options);
+      const named = operator.databases().find(({ name }) => name === options.database);
+      if (named?.layout === "map" && (kind === "export" || kind === "drop")) {
+        throw storeErrors.layoutUnfit({ database: named.name });
+      }
       return tasks.start(kind, given(options));
     },
     removeTask: async ({ params: { task } }) => {

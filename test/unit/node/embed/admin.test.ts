@@ -87,3 +87,15 @@ test("the audit log names the database, filter and role of a change, and that it
     "old",
   ]);
 });
+
+test("a database of layout map is not exported as empty, nor are its generations dropped", async () => {
+  const broker = await openBroker({ settings: { admin } });
+  await broker.publish("a", "kept", { retain: true });
+  for (const task of [
+    { kind: "export", filter: "#" },
+    { kind: "drop", untilUs: 5 },
+  ]) {
+    const { json } = await askerOf(broker)("POST", "/tasks", { ...task, database: "state" });
+    expect(json.code).toBe("STORE_LAYOUT_UNFIT");
+  }
+});
