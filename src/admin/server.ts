@@ -60,8 +60,8 @@ const connectionsMax = 512;
 const connectionsOfAddressMax = 256;
 /** Answers behind the one that a connection is at; each is whole in memory. Beyond it is closed. */
 const queuedMax = 4;
-/** Cursors may hold a client id of 64 KiB. */
-const headerBytesMax = 128 * 1024;
+/** A URL may hold a topic or client id of 64 KiB, each byte of it as `%XX`. */
+const headerBytesMax = 200 * 1024;
 
 const cutHelp = {
   full: "too many connections",

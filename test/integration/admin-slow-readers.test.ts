@@ -97,7 +97,7 @@ test("connections beyond those of an address, and beyond all, are counted", asyn
 
 test("a head that is too large or too slow is answered and counted", async () => {
   const { port, http, ask, statusOf, cuts } = await open();
-  expect(await statusOf(ask("x".repeat(128 * 1024)))).toBe(431);
+  expect(await statusOf(ask("x".repeat(200 * 1024)))).toBe(431);
   Object.assign(http, { headersTimeout: 1_000, connectionsCheckingInterval: 50 }).emit("listening");
   const slow = connect(port, "127.0.0.1");
   slow.write("GET /");

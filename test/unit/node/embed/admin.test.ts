@@ -99,3 +99,20 @@ test("a database of layout map is not exported as empty, nor are its generations
     expect(json.code).toBe("STORE_LAYOUT_UNFIT");
   }
 });
+
+test("retained messages are paged and read, however long their topics are in a URL", async () => {
+  const broker = await openBroker({ settings: { admin } });
+  const client = await connectTo(broker);
+  const topics = ["a", "b", "c"].map((last) => "é".repeat(32_499) + last);
+  for (const topic of topics) await client.publishAsync(topic, "x", { qos: 1, retain: true });
+  const ask = askerOf(broker);
+  let count = 0;
+  for (let after: string | undefined = ""; after !== undefined;) {
+    const { status, json } = await ask("GET", `/retained?limit=1${after}`);
+    expect(status).toBe(200);
+    count += json.items.length;
+    after = json.next && `&after=${encodeURIComponent(json.next)}`;
+  }
+  expect(count).toBe(3);
+  expect((await ask("GET", `/retained/message?topic=${topics[0]}`)).status).toBe(200);
+});
