@@ -168,6 +168,10 @@ async function retainedPage(
   countMax: number,
   isShown = all,
 ): Promise<{ messages: Ttv[]; next: string | undefined }> {
+  // The room would take anything else for the end.
+  if (after !== undefined && !/^\d+(:|$)/.test(after)) {
+    throw adminErrors.inputInvalid({ reason: "after: not the `next` of a page" });
+  }
   const messages: Ttv[] = [];
   let next = after;
   let sizeBytes = 0;

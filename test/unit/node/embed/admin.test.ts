@@ -116,3 +116,15 @@ test("retained messages are paged and read, however long their topics are in a U
   expect(count).toBe(3);
   expect((await ask("GET", `/retained/message?topic=${topics[0]}`)).status).toBe(200);
 });
+
+test("what is no cursor of retained messages is refused, and not taken for their end", async () => {
+  const broker = await openBroker({ settings: { admin } });
+  for (const topic of ["a", "b", "c"]) await broker.publish(topic, "x", { retain: true });
+  const ask = askerOf(broker);
+  const clear = (after?: string) =>
+    ask("POST", "/retained/delete", { filter: "#", limit: 1, after });
+  const ofList = (await ask("GET", "/retained?limit=1")).json.next;
+  expect((await clear(ofList)).json.code).toBe("ADMIN_INPUT_INVALID");
+  expect((await ask("GET", "/retained?after=.x")).json.code).toBe("ADMIN_INPUT_INVALID");
+  expect((await clear((await clear()).json.next)).json.topics).toHaveLength(1);
+});
