@@ -395,7 +395,7 @@ const telling = [
 ];
 const targetLengthMax = 200;
 
-type Texts = Readonly<Record<string, string>>;
+type Texts = Readonly<Record<string, string | undefined>>;
 
 function targetOf(params: Texts, query: Texts, body: unknown): string {
   const said = (typeof body === "object" && body !== null ? body : {}) as Record<string, unknown>;

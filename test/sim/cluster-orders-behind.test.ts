@@ -11,6 +11,7 @@ import { Totals } from "../../src/admin/totals.ts";
 import { isCodedError, SeededRandom } from "../../src/base/index.ts";
 import { hashPassword, StoredRules, StoredUsers } from "../../src/broker/index.ts";
 import { runningPartsOf } from "../../src/node/admin/running.ts";
+import { adminSettings } from "../support/admin-world.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
 
@@ -39,7 +40,7 @@ function ordersAt(machine: MqttMachine) {
   const tasks = { cancelEvacuations: async () => undefined };
   const handlers = {
     ...sessionHandlers(running, { clock, tasks, totals }),
-    ...messageHandlers(running, clock, totals),
+    ...messageHandlers(running, clock, totals, adminSettings.publishLimits),
     ...storageHandlers(running),
   };
   return <K extends keyof typeof handlers>(name: K, input: Partial<InputOf<K>>) =>

@@ -9,6 +9,7 @@ import { Totals } from "../../../src/admin/totals.ts";
 import { SeededRandom, SimDisk, silentLogger, sleep } from "../../../src/base/index.ts";
 import { InsideFace } from "../../../src/node/embed/inside.ts";
 import type { LocalStore } from "../../../src/store/index.ts";
+import { adminSettings } from "../../support/admin-world.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import { publishing } from "../../support/raw-mqtt.ts";
 
@@ -41,7 +42,12 @@ async function stored(each = 4) {
       operator.dropUntil(endsUs[generations - 1]!, { database: "messages", force: true }),
     );
   const access = { rightsOf: () => () => true };
-  const handlers = messageHandlers(() => ({ store, access }) as never, clock, new Totals(clock));
+  const handlers = messageHandlers(
+    () => ({ store, access }) as never,
+    clock,
+    new Totals(clock),
+    adminSettings.publishLimits,
+  );
   const ask = (query: object, user?: string) => {
     const input = { query: { filter: "#", count: "none", ...query } };
     return clock.complete(

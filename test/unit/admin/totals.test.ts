@@ -202,7 +202,7 @@ describe("of a broker", () => {
       ({ store: store.inner, sessions, retained, access: { rightsOf } }) as never;
     const totals = new Totals(clock);
     const handlers: Record<string, (...call: never[]) => unknown> = {
-      ...messageHandlers(running, clock, totals),
+      ...messageHandlers(running, clock, totals, adminSettings.publishLimits),
       ...sessionHandlers(running, { clock, totals, tasks: undefined as never }),
     };
     const call = [{ params: { clientId: "s" }, query }, { user }, () => false] as never[];
