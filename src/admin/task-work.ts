@@ -2,12 +2,13 @@
 // notes in what is kept of its task how far it is: the next process goes on from there.
 
 import { type Clock, type Disk, isCodedError, joinPath, sleep } from "../base/index.ts";
-import type {
-  ShardInfo,
-  ShardNumber,
-  StoreOperator,
-  WorkOptions,
-  WorkProgress,
+import {
+  type ShardInfo,
+  type ShardNumber,
+  type StoreOperator,
+  storeErrors,
+  type WorkOptions,
+  type WorkProgress,
 } from "../store/index.ts";
 import type { Task } from "./contract.ts";
 import { type ExportPosition, type ExportStore, exportMessages } from "./export.ts";
@@ -111,6 +112,14 @@ async function patiently(
   }
 }
 
+/** @throws STORE_DATABASE_NOT_FOUND where the one asked for is gone, whoever has its name now. */
+function checkDatabase({ stored: { options, shardsLeft }, store }: TaskRun): void {
+  const { database } = options;
+  if (database === undefined) return;
+  if (store.operator.shards(database).some(({ number }) => shardsLeft.includes(number))) return;
+  throw storeErrors.databaseMissing({ database });
+}
+
 /** What the work of a kind counts, for a task that has not told anything yet. */
 export function unitOf(kind: TaskKind): string {
   if (kind === "export") return "messages";
@@ -149,8 +158,8 @@ async function eachShard(run: TaskRun, kind: ShardKind): Promise<void> {
       // Its database was dropped since the task began.
       if (!isCodedError(error, "STORE_SHARD_NOT_FOUND")) throw error;
     }
-    // Throws where the one database that was asked for is gone: "no findings" would be a lie.
-    store.operator.shards(stored.options.database);
+    // Else "no findings" would be a lie.
+    checkDatabase(run);
     stored.shardsLeft = stored.shardsLeft.slice(1);
     await save();
   }
@@ -195,6 +204,7 @@ async function dropGenerations(run: TaskRun): Promise<void> {
   const { database = "messages", untilUs = 0, force = false } = stored.options;
   const { operator } = store;
   await store.reach?.logs(database);
+  checkDatabase(run);
   const all = () => operator.shards(database).flatMap(({ number }) => operator.generations(number));
   const left = () =>
     all().filter(({ state, toUs }) => state !== "dropping" && (toUs ?? Infinity) <= untilUs);
@@ -281,6 +291,8 @@ async function exportAll(run: TaskRun): Promise<void> {
       await (found === 0 ? sleep(clock, 1) : new Promise<void>((resolve) => clock.soon(resolve)));
       if (isStopped()) return;
     }
+    // Later what goes is told by the count, and the file has what was saved.
+    checkDatabase(run);
     onProgress(undefined);
     tell("exporting", 0, total);
   }

@@ -231,6 +231,26 @@ describe("an export", () => {
     expect(await clock.complete(disk.list("admin/exports"))).toEqual([]);
   });
 
+  test("fails where its database is dropped before it is counted: what it lacks is unknown", async () => {
+    const { open, store, clock, until } = machine();
+    const { operator } = world.store.inner as LocalStore;
+    const tasks = await open();
+    await clock.complete(operator.createDatabase({ name: "d", shards: 1 }));
+    const goOn = Promise.withResolvers<void>();
+    const messages: TaskStore["messages"] = {
+      subscribe: (options) => store.messages.subscribe(options),
+      tail: () => store.messages.tail(),
+      logShards: [],
+      reachLogs: () => goOn.promise,
+    };
+    tasks.begin({ ...store, messages });
+    const { id } = await clock.complete(tasks.start("export", { filter: "#", database: "d" }));
+    await clock.complete(operator.dropDatabase("d"));
+    goOn.resolve();
+    await until(tasks, id, "failed");
+    expect(tasks.get(id).error).toBe("there is no database d");
+  });
+
   test("stops where the node needs the room", async () => {
     const { open, store, clock, disk, until } = machine();
     const attach = disk.attach.bind(disk);

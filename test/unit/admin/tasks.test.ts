@@ -215,6 +215,26 @@ test("a verify whose database is dropped meanwhile fails; one of all databases g
   expect(tasks.get(all.id).state).toBe("done");
 });
 
+test.each([
+  ["drop", { untilUs: 100, force: true }],
+  ["verify", {}],
+] as const)("a %s fails where another database has taken the name", async (kind, options) => {
+  const { open, store, clock, pass, generations } = machine();
+  const tasks = await open();
+  tasks.begin(store);
+  const { id } = await clock.complete(tasks.start(kind, { database: "m", ...options }));
+  await clock.complete(tasks.steer(id, "pause"));
+  await pass(5_000);
+  const later = { shard: 4, toUs: 40, state: "sealed", isHeld: false, physicalBytes: 400 };
+  generations.push(later);
+  store.operator.shards = () => [{ number: 4, generations: 1 } as ShardInfo];
+  store.operator.verify = () => Promise.reject(storeErrors.shardMissing({ shard: 1 }));
+  await clock.complete(tasks.steer(id, "resume"));
+  await pass(20_000);
+  expect(generations).toContain(later);
+  expect(tasks.get(id)).toMatchObject({ state: "failed", error: "there is no database m" });
+});
+
 test("a task that fails says why", async () => {
   const { open, store, clock, pass, state } = machine();
   state.failAt = 2;
