@@ -15,6 +15,8 @@ process.title = ["flagstone", ...(process.argv[2]?.match(/^[a-z]+$/) ?? [])].joi
 process.umask(0o077);
 
 let needsReader = true;
+/** Of the command, once it has ended: its output may still wait for a reader then. */
+let exitCode: number = exitCodes.ok;
 const isToFile = fstatSync(1).isFile();
 
 const io: Io = {
@@ -78,7 +80,7 @@ if (process.argv[2] === "start") {
 // Timers do not keep a process alive here (a node lives by its listeners), but a command that waits,
 // for a reconnect say, is not done.
 const whileRunning = setInterval(() => undefined, 2 ** 30);
-const exitCode = await runCli(process.argv.slice(2), io);
+exitCode = await runCli(process.argv.slice(2), io);
 clearInterval(whileRunning);
 // From here on a signal ends the process, also where a write blocks its exit.
 for (const signal of ["SIGINT", "SIGTERM"]) process.removeAllListeners(signal);
@@ -97,7 +99,7 @@ function writeWhole(text: string | Uint8Array): void {
 /** A reader that has seen enough (`| head -1`) is no fault, and no reason for a node to stop. */
 function onOutputError(error: NodeJS.ErrnoException): void {
   if (!needsReader) return;
-  if (error.code === "EPIPE") process.exit(exitCodes.ok);
+  if (error.code === "EPIPE") process.exit(exitCode);
   io.error(`cannot write to standard output: ${error.message}\n`);
   process.exit(exitCodes.failed);
 }
