@@ -54,13 +54,15 @@ export class HoldTable {
     return () => void this.#coming.delete(hold);
   }
 
-  /** @throws STORE_LIMIT_REACHED. */
+  /** Those that are coming count. @throws STORE_LIMIT_REACHED. */
   checkRoom(name: string): void {
     if (name.length > holdNameCharsMax) {
       const limit = "the length of a hold's name";
       throw storeErrors.limitReached({ limit, max: holdNameCharsMax });
     }
-    if (this.#holds.has(name) || this.#holds.size < holdsMax) return;
+    if (this.#holds.size + this.#coming.size < holdsMax) return;
+    const names = new Set([...this.list, ...this.#coming].map((hold) => hold.name));
+    if (names.has(name) || names.size < holdsMax) return;
     throw storeErrors.limitReached({ limit: "the number of holds", max: holdsMax });
   }
 

@@ -1,4 +1,5 @@
 import { describe, expect, test } from "vitest";
+import { holdsMax } from "../../../src/store/holds.ts";
 import type { LocalStore, ShardNumber } from "../../../src/store/index.ts";
 import { amount } from "../../support/amount.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
@@ -279,6 +280,18 @@ describe("a hold", () => {
     await m.clock.complete(next.store.operator.releaseHold("audit"));
     await m.clock.advance(amount(5, 20) * spanMs);
     expect(numbers(next.store)[0]).toBeGreaterThan(held!);
+  });
+
+  test("counts for the limit while it is being written, and once", async () => {
+    const m = machine();
+    const { store } = await m.boot();
+    const names = Array.from({ length: holdsMax + 1 }, (_, n) => `h${n}`);
+    const asked = ["h0", ...names, "h1"].map((name) => store.operator.hold(name));
+    const ends = await m.clock.complete(Promise.allSettled(asked));
+    expect(ends.filter(({ status }) => status === "rejected")).toMatchObject([
+      { reason: { code: "STORE_LIMIT_REACHED" } },
+    ]);
+    expect(store.operator.holds()).toHaveLength(holdsMax);
   });
 
   test("lets go what its holder is done with, and is told what went by force", async () => {
