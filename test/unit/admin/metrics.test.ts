@@ -72,3 +72,14 @@ test("the text is what Prometheus reads", async () => {
   expect(text).toContain("flagstone_sync_seconds_sum 0.1105\n");
   expect(text).toContain("flagstone_sync_seconds_count 4\n");
 });
+
+test("CONNECTs that were throttled or found the broker busy are among the refused", () => {
+  const some = Object.assign(createBrokerCounters(), { clientsHeld: 2, clientsBusy: 3 });
+  const refused = familiesOf([{ kind: "counters", room: "broker", counters: some }]).find(
+    ({ name }) => name === "flagstone_broker_connections_refused_total",
+  );
+  expect(refused?.samples().filter(({ value }) => value > 0)).toEqual([
+    { labels: { reason: "throttled" }, value: 2 },
+    { labels: { reason: "busy" }, value: 3 },
+  ]);
+});
