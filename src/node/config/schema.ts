@@ -224,14 +224,17 @@ export function text(options: TextOptions): Field<string, ""> {
   });
 }
 
+const secretMask = "********";
+
 /** A text that is never shown and may come from a file named by `..._FILE` in the environment. */
 export function secret(options: TextOptions): Field<string, ""> {
   return field<string, "">(options, {
     kind: "secret",
     unit: "",
-    schema: textSchema(options.pattern),
-    expected: options.expected ?? "a secret text",
-    format: (value) => (value === "" ? "" : "********"),
+    // What was shown may be read back, and everybody knows the mask.
+    schema: v.pipe(textSchema(options.pattern), v.notValue(secretMask)),
+    expected: options.expected ?? "a secret text, not the stars that are shown for one",
+    format: (value) => (value === "" ? "" : secretMask),
   });
 }
 

@@ -301,3 +301,9 @@ test("a URL that only looks as if it named a user is good", () => {
     "no fault",
   );
 });
+
+test("the stars that `config show` prints for a secret are not read back as one", () => {
+  const fileWith = (secrets: string) => `authentication:\n  ${secrets}\n`;
+  expect(faultsOfFile(fileWith('http: {bearer: "********"}'))).toContain("not the stars");
+  expect(faultsOfFile(fileWith('jwt: {secret: "********"}'))).toContain("32 bytes or more");
+});
