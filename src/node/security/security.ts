@@ -207,6 +207,10 @@ export class Security {
   /** Replaces the rules in the store; they hold from the next message on. */
   async replaceRules(text: string): Promise<void> {
     await this.rules.replace(text);
+    if (!this.#settings.authorization.sources.includes("rules")) {
+      const help = "they are stored, but hold here only with rules in authorization.sources";
+      this.#components.logger.warn("node.rules_unused", { help });
+    }
     await this.#components.members?.rulesChanged();
   }
 

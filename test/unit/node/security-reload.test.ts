@@ -380,3 +380,18 @@ test("a reload asks a slow issuer anew, and its files do not wait for the answer
     await changed;
     security.close();
   }));
+
+test.each([
+  [[], ["node.rules_unused"]],
+  [["login"], ["node.rules_unused"]],
+  [["rules"], []],
+])("stored rules that a node does not ask are warned of: sources %j", async (sources, told) => {
+  const warned: string[] = [];
+  const logger = { ...silentLogger, warn: (event: string) => void warned.push(event) };
+  const parts = { clock: new SimClock(), random: new SeededRandom(1), logger, meta };
+  const security = await openSecurity(createSettings({ authorization: { sources } }), parts);
+  onTestFinished(() => security.close());
+  vi.spyOn(security.rules, "replace").mockResolvedValue();
+  await security.replaceRules("everyone\ntopic read a\n");
+  expect(warned).toEqual(told);
+});
