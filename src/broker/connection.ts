@@ -114,9 +114,8 @@ export class ClientConnection
     const { buffer } = this.#output;
     this.#core = new ServerConnection(settings.mqtt, this, buffer, nowMs, parts.runs);
     this.#timers = new ConnectionTimers(parts, this.#core);
-    const { traffic } = ticket;
     this.answers = new PublishAnswers({ core: this.#core, tap: this.#tap, counters, log }, this);
-    const [core, output, timers] = [this.#core, this.#output, this.#timers];
+    const [core, output, timers, { traffic }] = [this.#core, this.#output, this.#timers, ticket];
     this.#reading = new Reading({ core, output, timers, transport, traffic }, parts, this);
     this.#timers.watch();
   }
@@ -239,10 +238,14 @@ export class ClientConnection
   read(bytes: Buffer): number {
     const unread = this.#core.receive(bytes, this.#reading.markMs());
     const readBytes = bytes.length - (unread?.length ?? 0);
+    this.#endRead(readBytes);
+    return readBytes;
+  }
+
+  #endRead(readBytes: number): void {
     this.#accepted?.flush();
     this.#reading.charge(this.#published, readBytes);
     this.#published = 0;
-    return readBytes;
   }
 
   wantsBreak(): boolean {
@@ -374,10 +377,11 @@ export class ClientConnection
     this.#tap.connected(sessionPresent, session.durable);
     this.#transport.admitted?.();
     const properties = answerProperties(this.#core.connectPacket, request, data);
+    this.#reading.awaitDebts();
     const unread = this.#core.acceptConnect({ sessionPresent, properties }, this.#reading.markMs());
     if (unread !== undefined) this.#reading.putBack(unread);
-    this.#accepted.flush();
-    // What was pipelined behind CONNECT may have ended it already.
+    // What came with CONNECT has been charged as bytes, and may have ended it already.
+    this.#endRead(0);
     if (this.hasEnded()) return;
     this.#accepted.open();
     this.#timers.watch();

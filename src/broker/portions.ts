@@ -114,3 +114,8 @@ export class Portions {
     if (this.#line.size > 0) this.#nextTurn.plan();
   }
 }
+
+/** A portion of them. */
+export function headOf(bytes: Buffer, bytesMax: number): Buffer {
+  return bytes.length > bytesMax ? bytes.subarray(0, bytesMax) : bytes;
+}

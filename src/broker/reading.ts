@@ -26,7 +26,7 @@ import type { Heard } from "./hearings.ts";
 import type { Sender } from "./inbound-total.ts";
 import type { Intake, IntakeClient } from "./intake.ts";
 import { PacketPart } from "./packet-part.ts";
-import { type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
+import { headOf, type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
 import { ReadTime } from "./read-time.ts";
 import type { ReadingOwner, ReadingParts, SharedReading } from "./reading-parts.ts";
 import type { RoundClient, Rounds } from "./rounds.ts";
@@ -169,6 +169,8 @@ export class Reading
   }
 
   admit(publish: InboundPublish): boolean {
+    // What came with CONNECT is behind no pause of the transport.
+    if (this.#isTooFast) return false;
     const { rounds, intake } = this.#shared;
     const { topic, qos, retain } = publish;
     if (this.#owner.accepted?.admitPublish(topic) === false) {
@@ -203,7 +205,7 @@ export class Reading
   }
 
   admitRun(run: PublishRun): number {
-    if (!this.admitOther()) return 0;
+    if (this.#isTooFast || !this.admitOther()) return 0;
     const { rounds, intake } = this.#shared;
     if (intake.isWatched) this.#wasStored = intake.isStored(run.topic, run.qos);
     const count = rounds.admitRun(this, run);
@@ -400,8 +402,8 @@ export class Reading
   charge(messages: number, readBytes: number): void {
     const sizeBytes = readBytes + this.#aliasedBytes;
     this.#aliasedBytes = 0;
-    const { core, traffic, timers } = this.#parts;
-    const { clock, counters, portions, intake } = this.#shared;
+    const { core, traffic } = this.#parts;
+    const { clock, portions, intake } = this.#shared;
     const { isBetweenPackets } = core.framing;
     if (messages > 0 || isBetweenPackets) this.#endPart();
     else this.#beginPart().add(sizeBytes);
@@ -412,16 +414,20 @@ export class Reading
     intake.spend(sizeBytes);
     portions.count(messages);
     this.#ackCredit = Math.max(0, this.#ackCredit - messages);
-    if (!traffic.isLimited) return;
-    // Acks and pings wait for nobody's messages. A newcomer does: it may come anew for each.
-    const waitMs =
-      messages === 0 && this.#owner.accepted !== undefined
-        ? traffic.chargeBytes(sizeBytes, clock.elapsedMs())
-        : traffic.charge(messages, sizeBytes, clock.elapsedMs());
+    if (traffic.isLimited) this.#slowDown(traffic.charge(messages, sizeBytes, clock.elapsedMs()));
+  }
+
+  /** For a newcomer, who may come anew for each message. Not before: its login is timed. */
+  awaitDebts(): void {
+    this.#slowDown(this.#parts.traffic.owedMs(this.#shared.clock.elapsedMs()));
+  }
+
+  #slowDown(waitMs: number): void {
     if (waitMs === 0 || this.#isTooFast || this.#owner.hasEnded()) return;
+    if (this.#owner.accepted === undefined) return;
     this.#isTooFast = true;
-    counters.ratePauses++;
-    timers.after(waitMs, () => {
+    this.#shared.counters.ratePauses++;
+    this.#parts.timers.after(waitMs, () => {
       this.#isTooFast = false;
       this.update();
     });
@@ -591,8 +597,4 @@ export class Reading
     this.#close = undefined;
     close();
   }
-}
-
-function headOf(bytes: Buffer, bytesMax: number): Buffer {
-  return bytes.length > bytesMax ? bytes.subarray(0, bytesMax) : bytes;
 }

@@ -61,17 +61,21 @@ export class Traffic {
     this.isLimited = this.#messages.length + this.#bytes.length > 0;
   }
 
-  /** How long the client is not to be read. */
+  /** How long the client is not to be read. Acks and pings wait for nobody's messages. */
   charge(messages: number, bytes: number, nowMs: number): number {
-    let waitMs = this.chargeBytes(bytes, nowMs);
-    for (const rate of this.#messages) waitMs = Math.max(waitMs, rate.charge(messages, nowMs));
-    return waitMs;
+    const waitMs = chargeAll(this.#bytes, bytes, nowMs);
+    return messages === 0 ? waitMs : Math.max(waitMs, chargeAll(this.#messages, messages, nowMs));
   }
 
-  /** The same, whatever is owed for messages. */
-  chargeBytes(bytes: number, nowMs: number): number {
-    let waitMs = 0;
-    for (const rate of this.#bytes) waitMs = Math.max(waitMs, rate.charge(bytes, nowMs));
-    return waitMs;
+  /** Until no rate is in debt. */
+  owedMs(nowMs: number): number {
+    return Math.max(chargeAll(this.#bytes, 0, nowMs), chargeAll(this.#messages, 0, nowMs));
   }
+}
+
+/** The longest wait. */
+function chargeAll(rates: readonly Rate[], amount: number, nowMs: number): number {
+  let waitMs = 0;
+  for (const rate of rates) waitMs = Math.max(waitMs, rate.charge(amount, nowMs));
+  return waitMs;
 }

@@ -3,7 +3,7 @@ import { flappingSettingsDefault } from "../../../src/broker/limits/flapping.ts"
 import { openingsPerClientMax } from "../../../src/broker/limits/openings.ts";
 import { LiveTrie } from "../../../src/broker/live-subscriptions.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
-import { publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
+import { connecting, publishing, type RawMqtt } from "../../support/raw-mqtt.ts";
 
 const durable = { properties: { sessionExpiryS: 3600 } };
 
@@ -100,6 +100,46 @@ describe("rates", () => {
         await world.advance(5);
       }
       expect(world.clock.elapsedMs() - beganMs).toBeGreaterThan(2500);
+    },
+  );
+
+  test.each([{ messagesPerSPerAddress: 10 }, { bytesPerSPerAddress: 1000 }, { messagesPerS: 10 }])(
+    "a rate holds for messages that come with CONNECT and DISCONNECT, and loses none: %j",
+    async (settings) => {
+      const world = await BrokerWorld.start({ settings, isWhole: true });
+      const reader = await world.connect("reader");
+      reader.subscribe("t");
+      await world.advance();
+      const beganMs = world.clock.elapsedMs();
+      const message = publishing("t", "x".repeat(100), { qos: 0 });
+      const goodbye = { type: "disconnect", reasonCode: 0, properties: {} } as const;
+      for (let n = 0; n < 20; n++) {
+        const client = await world.dial("one");
+        client.say(connecting("p"), message, message, goodbye);
+        while (!client.isClosed) await world.advance(1);
+      }
+      expect(world.clock.elapsedMs() - beganMs).toBeGreaterThan(2500);
+      await world.advance(10);
+      expect(reader.lines.filter((line) => line.startsWith("publish"))).toHaveLength(40);
+    },
+  );
+
+  test.each([{ messagesPerS: 10 }, { bytesPerS: 60 }])(
+    "the time for a login is not spent waiting for what others have sent: %j",
+    async (settings) => {
+      const world = await BrokerWorld.start({ settings, isWhole: true });
+      const p = await world.connect("p");
+      p.say(...Array.from({ length: 200 }, () => publishing("t", "x", { qos: 0 })));
+      await world.advance(10);
+      const late = await world.dial();
+      const bytes = late.encode(connecting("late"));
+      late.bytes(bytes.subarray(0, 5));
+      await world.advance(10);
+      late.bytes(bytes.subarray(5)).publish("t", "x");
+      await world.advance(15_000);
+      expect([late.take(), late.isClosed]).toEqual([["connack 0x00"], false]);
+      await world.advance(15_000);
+      expect(late.take()).toEqual(["puback #1 0x10"]);
     },
   );
 
