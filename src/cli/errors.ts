@@ -77,6 +77,12 @@ export const cliErrors = defineErrors({
     message: 'cannot write "{path}": {reason}',
     help: "Check owner and mode of the folder; nothing has changed.",
   },
+  unsyncedFile: {
+    code: "CLI_FILE_UNSYNCED",
+    kind: "invalid",
+    message: '"{path}" is changed, but a power cut may undo that: {reason}',
+    help: "Its folder could not be synced. Check that it may be read, and the volume; then run `sync`.",
+  },
   unreadableFile: {
     code: "CLI_FILE_UNREADABLE",
     kind: "invalid",

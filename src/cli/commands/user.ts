@@ -22,8 +22,8 @@ import {
   statSync,
   writeFileSync,
 } from "node:fs";
-import type { Readable } from "node:stream";
-import { sleep, systemRandom, toError } from "../../base/index.ts";
+import { dirname } from "node:path";
+import { nodeDisk, sleep, systemRandom, toError } from "../../base/index.ts";
 import {
   editPasswordFile,
   parsePasswordFile,
@@ -36,6 +36,7 @@ import { targetOptions } from "../admin/target.ts";
 import type { Command, CommandFamily, CommandInput, OptionSpec } from "../command.ts";
 import { cliErrors } from "../errors.ts";
 import { exitCodes } from "../exit-codes.ts";
+import { readPassword } from "../password.ts";
 import { putUser, removeUser, usersTable } from "./user-node.ts";
 
 const file: OptionSpec = {
@@ -122,7 +123,7 @@ const formNames: Readonly<Record<string, string>> = {
 
 async function setPassword(input: CommandInput, verb: "add" | "passwd"): Promise<number> {
   if (!input.options.has("file")) {
-    const password = await readPassword(input.io.stdin);
+    const password = await readPassword(input.io);
     if (!isUtf8(password)) {
       throw cliErrors.usage({ reason: "a password for the store of a node has to be UTF-8" });
     }
@@ -131,7 +132,7 @@ async function setPassword(input: CommandInput, verb: "add" | "passwd"): Promise
   }
   // Before a password is typed in vain.
   textFor(input, verb);
-  const password = await readPassword(input.io.stdin);
+  const password = await readPassword(input.io);
   const hash = input.options.isOn("scram")
     ? await hashForScram(password, systemRandom)
     : await hashPassword(password, systemRandom);
@@ -210,6 +211,10 @@ async function change({ options, io }: CommandInput, edited: () => string): Prom
   } finally {
     closeSync(file);
   }
+  // Else a power cut may bring the old file back, and with it a user who was removed.
+  await nodeDisk.syncDir(dirname(path)).catch((error: unknown) => {
+    throw cliErrors.unsyncedFile({ path, reason: toError(error).message }, error);
+  });
 }
 
 /** The descriptor; undefined where another has it. */
@@ -242,26 +247,6 @@ function save(
   } catch (error) {
     throw cliErrors.unwritableFile({ path, reason: toError(error).message }, error);
   }
-}
-
-const passwordBytesMax = 1024;
-
-/** The first line, byte for byte. */
-async function readPassword(stdin: Readable): Promise<Buffer> {
-  const chunks: Buffer[] = [];
-  let sizeBytes = 0;
-  for await (const chunk of stdin) {
-    const bytes = Buffer.from(chunk);
-    chunks.push(bytes);
-    sizeBytes += bytes.length;
-    if (bytes.includes(0x0a) || sizeBytes > passwordBytesMax) break;
-  }
-  const line = Buffer.concat(chunks).toString("latin1").split(/\r?\n/, 1)[0] ?? "";
-  if (line === "") throw cliErrors.usage({ reason: "no password on standard input" });
-  if (line.length > passwordBytesMax) {
-    throw cliErrors.usage({ reason: `the password is longer than ${passwordBytesMax} bytes` });
-  }
-  return Buffer.from(line, "latin1");
 }
 
 function quoted(text: string): string {

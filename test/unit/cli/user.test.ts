@@ -4,6 +4,7 @@ import {
   lstatSync,
   readdirSync,
   readFileSync,
+  realpathSync,
   rmSync,
   statSync,
   symlinkSync,
@@ -12,6 +13,7 @@ import {
 import { join } from "node:path";
 import { Readable } from "node:stream";
 import { expect, test, vi } from "vitest";
+import { nodeDisk } from "../../../src/base/index.ts";
 import { parsePasswordFile } from "../../../src/broker/auth/password-file.ts";
 import { parsePasswordHash, verifyPassword } from "../../../src/broker/auth/password-hash.ts";
 import { runCli } from "../../../src/cli/program.ts";
@@ -105,7 +107,8 @@ test("one command at a time changes a password file: the next waits, and not for
     await io.clock.advance(1000);
     expect(namesIn(path)).toEqual(["alice"]);
     rmSync(`${path}.lock`);
-    expect([await io.clock.complete(removing), namesIn(path)]).toEqual([0, []]);
+    await io.clock.advance(100);
+    expect([await removing, namesIn(path)]).toEqual([0, []]);
     expect(await remove("alice", path)).toBe(2);
     expect(readdirSync(folder)).toEqual(["users.txt"]);
   }));
@@ -149,3 +152,66 @@ test("a password that is no UTF-8 is hashed as its bytes, and never as another",
     expect(await runCli(["user", "add", "a", "--url", "http://127.0.0.1:1"], io)).toBe(2);
     expect(io.stderr()).toContain("UTF-8");
   }));
+
+test("a user is told as removed only when the folder has the new file for good", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "users.txt");
+    await add("alice", path);
+    const synced: unknown[] = [];
+    using _sync = vi.spyOn(nodeDisk, "syncDir").mockImplementation(async (dir) => {
+      synced.push(dir, namesIn(path));
+      throw new Error("EIO");
+    });
+    const io = createFakeIo();
+    expect([await runCli(["user", "rm", "alice", "--file", path], io), io.stdout()]).toEqual([
+      1,
+      "",
+    ]);
+    expect(synced).toEqual([realpathSync(folder), []]);
+  }));
+
+/** `user add` at a terminal, which echoes what is typed unless it is in raw mode. */
+async function addTyping(path: string, typed: string) {
+  const keys = [...typed];
+  let echoed = "";
+  let isRaw = false;
+  const stdin = new Readable({
+    read: () => {
+      const key = keys.shift();
+      if (!isRaw) echoed += key ?? "";
+      stdin.push(key ?? null);
+    },
+  });
+  const setRawMode = (mode: boolean): void => {
+    isRaw = mode;
+  };
+  const io = createFakeIo({ stdin: Object.assign(stdin, { isTTY: true, setRawMode }) });
+  const exit = await runCli(["user", "add", "a", "--scram", "--file", path], io);
+  return { exit, shown: echoed + io.stderr(), isRaw, exits: io.exits };
+}
+
+test("a password at a terminal is asked for twice, can be corrected, and is not shown", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "users.txt");
+    const shown = "password: \nonce more: \n";
+    expect(await addTyping(path, "no\x15wöü\x7frd\rwörd\n")).toEqual({
+      exit: 0,
+      shown,
+      isRaw: false,
+      exits: [],
+    });
+    const hash = parsePasswordHash(parsePasswordFile(readFileSync(path, "utf8")).get("a")!)!;
+    expect(await verifyPassword(hash, Buffer.from("wörd"))).toBe(true);
+  }));
+
+test.each([
+  ["two that differ", "word\rward\r", []],
+  ["Ctrl-D", "word\rword\x04", []],
+  ["Ctrl-C", "word\rword\x03", [130]],
+])("no password is set behind %s, and the terminal is as it was", (_name, typed, exits) =>
+  withTemporaryFolder(async (folder) => {
+    const ended = await addTyping(join(folder, "users.txt"), typed);
+    expect(ended).toMatchObject({ exit: 2, isRaw: false, exits });
+    expect(readdirSync(folder)).toEqual([]);
+  }),
+);
