@@ -299,7 +299,8 @@ export interface MapShard {
    * Blind writes with guards, decided in call order and applied as one item. `done` gets the
    * commit time, or STORE_GUARD_FAILED when a guard does not hold. Those that put are refused as
    * transactions are, unless they are `admitted`: progress, or what has asked `growthRefusal`.
-   * Values are read at the call; the guards belong to the store until `done`.
+   * Values are read at the call; the guards belong to the store until `done`. Who is told that a
+   * guard or a precondition has failed finds the reason in the next read.
    */
   write(
     writes: readonly MapWrite[],

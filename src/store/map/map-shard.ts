@@ -392,12 +392,9 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     const newest = (key: string): Version =>
       assertPresent(this.#peek(key) ?? loaded.get(key), "a key that was loaded is known");
     if (decision.asked !== undefined) return this.#decideAsked(decision.asked, decision, newest);
-    const refusal = this.shard.refusal ?? decision.decide(newest);
-    if (refusal !== undefined) {
-      decision.done(refusal, 0);
-      return;
-    }
-    if (decision.writes.length === 0) return this.#answer(decision);
+    if (this.shard.refusal !== undefined) return decision.done(this.shard.refusal, 0);
+    const unmet = decision.decide(newest);
+    if (unmet !== undefined || decision.writes.length === 0) return this.#answer(decision, unmet);
     const sharesEntry = decision.writes.every((write) => write.sharesEntry === true);
     this.#propose(decision);
     if (!sharesEntry) this.shard.flush();
@@ -435,11 +432,14 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     this.shard.cook(this.#stamping.item(left, undefined, refusal));
   }
 
-  /** Writes nothing. What it was decided on may not be durable yet: then neither is the answer. */
-  #answer({ needs, done }: Decision): void {
-    const isDurable = needs.every((key) => this.#proposed.get(key) === undefined);
-    if (isDurable) return done(undefined, this.appliedUs);
-    const resolve = (): void => done(this.shard.refusal, this.appliedUs);
+  /**
+   * Writes nothing. The answer waits until what it was decided on is applied: who reads and tries
+   * again before that would never let the event loop get there.
+   */
+  #answer({ needs, done }: Decision, unmet: CodedError | undefined): void {
+    const tell = (error?: CodedError) => done(error, error === undefined ? this.appliedUs : 0);
+    if (needs.every((key) => this.#proposed.get(key) === undefined)) return tell(unmet);
+    const resolve = (): void => this.callSafely(() => tell(this.shard.refusal ?? unmet));
     this.#onApplied.push({ untilUs: this.#proposedUs, resolve });
   }
 

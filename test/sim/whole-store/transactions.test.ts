@@ -259,6 +259,49 @@ describe("guards", () => {
     expect(results.map(({ status }) => status)).toEqual(["fulfilled", "rejected"]);
   });
 
+  test("of two that read and write again until their guard holds, the loser needs one more try", async () => {
+    const { m, shard } = await boot();
+    await m.clock.complete(write(shard, "count", "0"));
+    const add = async (): Promise<number | "never"> => {
+      for (let tries = 1; tries < 100; tries++) {
+        const { key, timeUs, value } = (await shard.get("count"))!;
+        const next = String(Number(value.toString()) + 1);
+        if (await write(shard, key, next, [{ key, timeUs }]).catch(() => false)) return tries;
+      }
+      return "never";
+    };
+    expect(await m.clock.complete(Promise.all([add(), add()]))).toEqual([1, 2]);
+  });
+
+  test("who is told that a precondition failed finds the reason in the next read", async () => {
+    const { m, shard } = await boot();
+    const writing = write(shard, "a", "1");
+    const reading = shard.transact(async (tx) => tx.assertAbsent("a")).catch(() => shard.get("a"));
+    const [timeUs, found] = await m.clock.complete(Promise.all([writing, reading]));
+    expect(found).toMatchObject({ key: "a", timeUs });
+  });
+
+  test("a guard is not said to have failed for a write that never came about", async () => {
+    const { m, shard } = await boot();
+    m.disk.inject({ on: "fdatasync", path: "data/log", fails: "EIO" });
+    const absent = [{ key: "s", timeUs: undefined }];
+    const both = [write(shard, "s", "1"), write(shard, "s", "2", absent)];
+    const codes = both.map((each) => each.catch(({ code }) => code));
+    expect(await m.clock.complete(Promise.all(codes))).toEqual(["STORE_FAILED", "STORE_FAILED"]);
+  });
+
+  test("a caller that throws at an answer for which it had to wait harms nobody else", async () => {
+    const { m, shard } = await boot();
+    const timeUs = await m.clock.complete(write(shard, "s", "1"));
+    const deleting = write(shard, "s", undefined);
+    const fault = () => {
+      throw new Error("of the caller");
+    };
+    shard.write([], [{ key: "s", timeUs: undefined }], fault);
+    await m.clock.complete(deleting);
+    expect(await m.clock.complete(write(shard, "s", "2"))).toBeGreaterThan(timeUs);
+  });
+
   test("a write without conditions passes guards that wait for the disk, not those on its key", async () => {
     const m = new StoreMachine({ seed: 7 });
     const first = (await m.boot()).store;
