@@ -172,10 +172,13 @@ class Transaction implements MapTransaction {
   }
 
   async deletePrefix(prefix: string): Promise<number> {
-    const put = [...this.#writes.keys()].filter((key) => key.startsWith(prefix));
+    const before = new Map([...this.#writes].filter(([key]) => key.startsWith(prefix)));
     // One more than may be deleted: the limit refuses it.
     const there = await this.list(prefix, transactionOperationsMax + 1);
-    this.#schedule([...new Set([...put, ...there.map(({ key }) => key)])], undefined);
+    const keys = new Set([...before.keys(), ...there.map(({ key }) => key)]);
+    // What was put since the call stays: each put has a value of its own.
+    const isUnchanged = (key: string) => this.#writes.get(key) === before.get(key);
+    this.#schedule([...keys].filter(isUnchanged), undefined);
     return there.length;
   }
 

@@ -82,6 +82,24 @@ describe("transactions", () => {
     expect(left.map(({ key }) => key)).toEqual(["a/later", "b"]);
   });
 
+  test("a put that is made while a range is looked up for its delete stays", async () => {
+    const { m, shard } = await boot();
+    for (const key of ["a/1", "a/2"]) await m.clock.complete(write(shard, key, "old"));
+    const replacing = shard.transact(async (tx) => {
+      for (const key of ["a/3", "a/4"]) tx.put(key, text("old"));
+      const deleting = tx.deletePrefix("a/");
+      for (const key of ["a/1", "a/3", "a/5"]) tx.put(key, text("new"));
+      return deleting;
+    });
+    expect((await m.clock.complete(replacing)).value).toBe(2);
+    const left = await m.clock.complete(shard.list("", { countMax: 10 }));
+    expect(left.map(({ key, value }) => `${key}=${value}`)).toEqual([
+      "a/1=new",
+      "a/3=new",
+      "a/5=new",
+    ]);
+  });
+
   test("reads do not see the transaction's own writes", async () => {
     const { m, shard } = await boot();
     const { value } = await m.clock.complete(
