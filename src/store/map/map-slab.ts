@@ -171,7 +171,8 @@ export class MapSlab {
         entries.length < countMax;
         count *= 8
       ) {
-        const page = await cursor.next(Math.min(count, listPageCount, countMax - entries.length));
+        const left = Math.ceil(countMax - entries.length);
+        const page = await cursor.next(Math.min(count, listPageCount, left));
         if (page.length === 0) break;
         for (const [key, value] of page) if (!add(decodeMapKey(key), value)) return entries;
       }

@@ -118,3 +118,18 @@ test("a slab that is packed anew lies compressed, as it did before", () =>
     expect(packed).toBe(1);
     expect(bytesAfter).toBeLessThan(bytesBefore * 1.1);
   }));
+
+test("a list whose bound is no whole number is no failure of the store", async () => {
+  await withTemporaryFolder(async (dir) => {
+    const { store, close } = await open(dir);
+    const shard = store.state("owner");
+    await shard.transact(async (tx) => {
+      for (const key of ["a/1", "a/2", "a/3", "a/4"]) tx.put(key, Buffer.from("v"));
+    });
+    const page = { countMax: 2.5 };
+    const listed = await shard.list("a/", page).catch((error: unknown) => error);
+    const { entries } = await shard.match("a/", "+", page);
+    await close();
+    expect(listed).toEqual(entries);
+  });
+});
