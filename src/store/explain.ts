@@ -66,6 +66,7 @@ export function isGone({ shard, generations }: LogShard, generation: number): bo
 async function explainSlab(log: LogShard, slab: LogSlab, filter: TopicFilter, look: Look) {
   const endWalk = slab.beginWalk();
   try {
+    await slab.ready();
     const { streamCount } = slab.lts;
     const streams: ExplainedStream[] = [];
     for (const planned of slab.plan(filter)) {

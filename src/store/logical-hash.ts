@@ -23,6 +23,7 @@ export async function hashLogShard(log: LogShard, isMoot?: () => boolean): Promi
       add(hash, "unreadable");
       continue;
     }
+    while (slab.ready() !== undefined) await slab.ready();
     const records = slab.lts.records().map((record) => JSON.stringify(record));
     for (const record of records.sort()) add(hash, record);
     let stream = -1;

@@ -68,6 +68,7 @@ async function inShard(
     if (slab === undefined) continue;
     const endWalk = slab.beginWalk();
     try {
+      await slab.ready();
       for (const [stream, wanted] of wantedIn(slab, wishes, { shard: log.number, afterUs })) {
         const structure = slab.structureOf(stream).join("/");
         if (all.has(structure)) continue;

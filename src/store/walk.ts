@@ -19,6 +19,7 @@ export type WalkedBatch = {
 export async function* walkSlab(slab: LogSlab, read = readNow): AsyncGenerator<WalkedBatch> {
   const endWalk = slab.beginWalk();
   try {
+    await slab.ready();
     for (const stream of [...slab.lts.streams].sort((a, b) => a - b)) {
       for (let afterUs = slab.afterUs; ;) {
         const found = await slab.next(stream, afterUs);

@@ -4,13 +4,14 @@ import { indexAfter, ttvAt } from "../layout/ttv-view.ts";
 import type { Ttv } from "../types.ts";
 import type { LogSlab } from "./log-slab.ts";
 
-/** Undefined when it is not there, or its block is lost. */
+/** Undefined when it is not there, or its block is lost. REQUIRES: a walk is under way. */
 export async function fetchFrom(
   slab: LogSlab,
   ref: { readonly stream: number; readonly timeUs: number },
 ): Promise<Ttv | undefined> {
   const found = await fetchOf(slab, ref.stream, ref.timeUs);
   if (found !== undefined) return found;
+  await slab.ready();
   // After a loss its topic may have been learned anew, under another stream.
   for (const stream of slab.lts.streams) {
     const elsewhere = await fetchOf(slab, stream, ref.timeUs);

@@ -152,7 +152,7 @@ export class LogSlab implements SlabSource {
 
   // -------------------------------------------------------------- what is learned
 
-  /** REQUIRES: nothing is awaited since `ready`, or a walk is under way. @throws KV_CLOSED. */
+  /** REQUIRES: nothing is awaited since `ready`, or a walk began before it. @throws KV_CLOSED. */
   get lts(): Lts {
     if (this.#lts === undefined) throw kvErrors.closed({ path: this.#parts.stores.path });
     return this.#lts;

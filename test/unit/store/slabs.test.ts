@@ -1,5 +1,5 @@
 import { describe, expect, test } from "vitest";
-import type { LocalStore } from "../../../src/store/index.ts";
+import type { LocalStore, TtvRef } from "../../../src/store/index.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { type MachineOptions, StoreMachine } from "../../support/store-machine.ts";
 
@@ -63,6 +63,38 @@ describe("open slabs", () => {
     expect(store.openSlabs.counters.triesForgotten).toBeGreaterThan(8);
     expect((await m.clock.complete(store.operator.verify())).findings).toEqual([]);
     expect((await m.clock.complete(store.operator.explain("t/1"))).streams).toHaveLength(6);
+  });
+
+  test.each<[string, (store: LocalStore, ref: TtvRef) => Promise<unknown>]>([
+    ["a fetch of what has expired", (store, ref) => store.fetch([ref])],
+    ["an explanation", (store) => store.operator.explain("t/1")],
+    ["a verification", (store) => store.operator.verify()],
+    ["a hash", (store, { shard }) => store.operator.logicalHash(shard)],
+    [
+      "a look at what waits",
+      ({ operator }) =>
+        operator.waiting([{ filter: "#", start: new Map() }], { positions: new Map(), nowUs: 0 }),
+    ],
+  ])("%s goes on where another reader makes its slab forget its topics", async (_, work) => {
+    for (let steps = -6; steps < 12; steps++) {
+      const m = oneShard(5, { openSlabsMax: 1, restingTriesBytesMax: 1 });
+      const { store } = await m.boot();
+      await m.clock.complete(append(store, appendRequest("t/0", "gone", { expiryUs: 1 })));
+      await m.clock.complete(store.rotate());
+      await fill(m, store, 1);
+      const reader = new Reader(store, ["t/0"], new Map());
+      await atTail(m, reader);
+      // No block is left of the first generation, whose read would bring its topics back.
+      await m.clock.complete(store.operator.repack({ all: true }));
+      const [first, second] = reader.refs as [TtvRef, TtvRef];
+      await m.clock.complete(store.fetch([first]));
+      const behind = async (count: number, call: () => Promise<unknown>) => {
+        for (let step = 0; step < count; step++) await undefined;
+        return call();
+      };
+      const working = behind(-steps, () => work(store, first));
+      await m.clock.complete(Promise.all([working, behind(steps, () => store.fetch([second]))]));
+    }
   });
 
   test("many readers over more slabs than may be open all come through", async () => {
