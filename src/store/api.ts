@@ -288,7 +288,8 @@ export interface MapShard {
   scan(prefix: string, visit: (key: string, value: Buffer) => void): Promise<void>;
   /**
    * Entries under `prefix` whose remaining levels match an MQTT topic filter, in key order.
-   * Skips from level to level: keys read stay near keys returned (`keysRead`).
+   * Skips from level to level: keys read stay near keys returned (`keysRead`). The prefix is one
+   * whole level or more: "" is the empty one, as "/" is, and not the root.
    */
   match(
     prefix: string,
