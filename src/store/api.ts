@@ -288,7 +288,8 @@ export interface MapShard {
   scan(prefix: string, visit: (key: string, value: Buffer) => void): Promise<void>;
   /**
    * Entries under `prefix` whose remaining levels match an MQTT topic filter, in key order.
-   * Skips from level to level: keys read stay near keys returned (`keysRead`).
+   * Skips from level to level: keys read stay near keys returned (`keysRead`). The prefix is one
+   * whole level or more: "" is the empty one, as "/" is, and not the root.
    */
   match(
     prefix: string,
@@ -299,7 +300,8 @@ export interface MapShard {
    * Blind writes with guards, decided in call order and applied as one item. `done` gets the
    * commit time, or STORE_GUARD_FAILED when a guard does not hold. Those that put are refused as
    * transactions are, unless they are `admitted`: progress, or what has asked `growthRefusal`.
-   * Values are read at the call; the guards belong to the store until `done`.
+   * Values are read at the call; the guards belong to the store until `done`. Who is told that a
+   * guard or a precondition has failed finds the reason in the next read.
    */
   write(
     writes: readonly MapWrite[],
