@@ -7,7 +7,8 @@
 //   pattern write devices/%c/#        for everybody, whatever the heading
 //
 // Besides: the headings `client ID`, `anonymous` and `everyone`. read, write, readwrite (when
-// nothing is said) and deny. A line that cannot be read refuses the whole file.
+// nothing is said, and the filter has no space) and deny. A line that cannot be read refuses the
+// whole file.
 
 import { splitTopic } from "../../topic/index.ts";
 import { brokerErrors } from "../errors.ts";
@@ -65,6 +66,8 @@ class RuleReader {
   #count = 0;
 
   read(line: string, number: number): void {
+    // What stands for bytes that could not be decoded: such a denial would match nothing.
+    if (line.includes("\uFFFD")) throw invalid(number, "it is not UTF-8");
     const [word = ""] = line.split(/\s/, 1);
     const rest = line.slice(word.length).trim();
     switch (word) {
@@ -124,6 +127,10 @@ const accesses: Readonly<Record<string, Omit<Grant, "filter">>> = {
 function grantOf(rest: string, number: number): Grant {
   const [word = ""] = rest.split(/\s/, 1);
   const access = Object.hasOwn(accesses, word) ? accesses[word] : undefined;
+  // Else `Deny a/#` would be a filter, and allowed.
+  if (access === undefined && word !== rest) {
+    throw invalid(number, `expected read, write, readwrite or deny, not ${JSON.stringify(word)}`);
+  }
   const filter = access === undefined ? rest : rest.slice(word.length).trim();
   const fault = filter === "" ? "a topic filter is missing" : ruleFilterFault(filter);
   if (fault !== undefined) throw invalid(number, `${JSON.stringify(filter)}: ${fault}`);

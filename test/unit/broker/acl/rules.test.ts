@@ -266,6 +266,22 @@ describe("a rule file is refused whole for", () => {
   });
 });
 
+test("a misspelt denial is refused, and not taken for the right to a topic with a space", () => {
+  for (const line of ["topic Deny safe/#", "topic denny\tsafe/#", "pattern none safe/%u"]) {
+    expect(() => parseRuleFile(`topic #\n${line}\n`), line).toThrow("line 2: expected read, write");
+  }
+  const access = accessOf("everyone\ntopic #\ntopic deny living room/#\n");
+  const client = { clientId: "c", user: undefined };
+  expect(access.authorize("publish", client, "living room/light")).toBe(false);
+});
+
+test("a rule that was not written in UTF-8 is refused, since it would deny nothing; a comment is not", () => {
+  const read = (text: string) => parseRuleFile(Buffer.from(text, "latin1").toString("utf8"));
+  expect(() => read("topic #\ntopic deny küche/#\n")).toThrow("line 2: it is not UTF-8");
+  expect(() => read("user jörg\ntopic deny a\n")).toThrow("line 1: it is not UTF-8");
+  expect(read("# küche\ntopic a\n").anonymous).toHaveLength(1);
+});
+
 function allowing(filter: string): Rule {
   return { effect: "allow", access: "both", filter: parseTopicFilter(filter) };
 }
