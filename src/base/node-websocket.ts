@@ -199,7 +199,7 @@ function mayOriginate(
   try {
     const { hostname } = new URL(origin);
     const own = new URL(`http://${host}`).hostname;
-    if (hostname === "localhost" || hostname === "127.0.0.1") return true;
+    if (["localhost", "127.0.0.1", "[::1]"].includes(hostname)) return true;
     return hostname === own && !(isOpen && isOnLoopback(remote) && isName(own));
   } catch {
     return false; // "null", and whatever else is no URL

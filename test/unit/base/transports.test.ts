@@ -335,9 +335,9 @@ describe("WebSocket", () => {
     const listed = { ...webSocketRules, origins: ["https://app.example"] };
     const other = await echo({ webSocket: listed });
     const all = await echo({ webSocket: { ...webSocketRules, origins: ["*"] } });
+    const local = ["http://localhost:3000", "http://127.0.0.1", "http://[::1]:3000"];
     const ok = [
-      webSocket(own.port, ["mqtt"], { origin: "http://localhost:3000" }),
-      webSocket(own.port, ["mqtt"], { origin: "http://127.0.0.1" }),
+      ...local.map((origin) => webSocket(own.port, ["mqtt"], { origin })),
       webSocket(other.port, ["mqtt"], { origin: "https://app.example" }),
       webSocket(all.port, ["mqtt"], { origin: "http://evil.example" }),
     ];
