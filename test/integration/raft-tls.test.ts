@@ -1,6 +1,8 @@
 // Mutual TLS between two Raft transports over real sockets.
 
+import { once } from "node:events";
 import net from "node:net";
+import tls from "node:tls";
 import { expect, test } from "vitest";
 import { nodeNetwork, silentLogger, systemClock } from "../../src/base/index.ts";
 import { encodeFrame } from "../../src/raft/host/frames.ts";
@@ -101,6 +103,21 @@ test("a certificate of another authority, of another member, or none at all is r
     await one.transport.close();
     await two.transport.close();
   }
+});
+
+// Each resumption would give a new ticket, and nobody looks at the dates of its certificate again.
+test("a ticket of an earlier connection does not stand for a certificate", async () => {
+  const two = await site(2, ofNode2);
+  const to = { ...two.member.address, ca: authority, checkServerIdentity: () => undefined };
+  const first = tls.connect({ ...to, cert: ofNode1.certificate, key: ofNode1.key }).resume();
+  const [session] = await once(first, "session");
+  first.destroy();
+  const second = tls.connect({ ...to, session }).on("error", () => undefined);
+  const { counters } = two.transport;
+  expect(await until(() => counters.accepted + counters.acceptsFailed === 2)).toBe(true);
+  second.destroy();
+  await two.transport.close();
+  expect(counters.accepted).toBe(1);
 });
 
 test("a name that is both the common name and a DNS name is told once", async () => {

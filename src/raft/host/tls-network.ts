@@ -4,6 +4,7 @@
 // Keeps: no byte passes before both certificates are verified; an error of a socket reaches its
 // owner through `onClose` only, once; handshakes that fail are told to `refused`.
 
+import { constants } from "node:crypto";
 import type net from "node:net";
 import tls from "node:tls";
 import {
@@ -58,10 +59,12 @@ export function createTlsNetwork(certificates: PeerCertificates): TlsNetwork {
 }
 
 function pairOf({ certificate, key, authority }: PeerCertificates): Pair {
-  return { cert: certificate, key, ca: authority, minVersion: "TLSv1.3" };
+  // No member resumes a session. Who did could go from ticket to ticket past the end of its certificate.
+  const secureOptions = constants.SSL_OP_NO_TICKET;
+  return { cert: certificate, key, ca: authority, minVersion: "TLSv1.3", secureOptions };
 }
 
-type Pair = Pick<tls.SecureContextOptions, "cert" | "key" | "ca" | "minVersion">;
+type Pair = Pick<tls.SecureContextOptions, "cert" | "key" | "ca" | "minVersion" | "secureOptions">;
 
 const handshakeTimeoutMs = 5_000;
 /** Each takes a descriptor. At the brim the oldest fails: whoever came last may be a member. */
