@@ -131,7 +131,8 @@ function commonNameIn(fields: Buffer): string | undefined {
   const wasVerified = ssl.readUInt32BE(1) === 0 && (ssl.readUInt8(0) & certificateFlags) !== 0;
   if (!wasVerified) return undefined;
   const name = fieldIn(ssl.subarray(5), typeCommonName)?.toString("utf8");
-  return name === "" ? undefined : name; // nobody's: it must not log anybody in
+  // Nobody's, or with bytes that are no UTF-8 that of many: it must not log anybody in.
+  return name === "" || name?.includes("\uFFFD") ? undefined : name;
 }
 
 /** A value in a list of {type u8, length u16, value}; a list that is cut has no more of them. */

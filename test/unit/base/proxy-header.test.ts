@@ -94,6 +94,17 @@ describe("version 2", () => {
     expect(parseProxyHeader(bytes).kind).toBe("invalid");
   });
 
+  test("a common name that is not UTF-8 is nobody's: two of them would be one user", () => {
+    const nameOf = (bytes: Buffer) => {
+      const fields = tlv(0x20, Buffer.from([0x07, 0, 0, 0, 0, ...tlv(0x22, bytes)]));
+      return parseProxyHeader(proxyV2(source, { fields }));
+    };
+    expect(nameOf(Buffer.from("müller"))).toMatchObject({ commonName: "müller" });
+    for (const name of ["müller", "möller"]) {
+      expect(nameOf(Buffer.from(name, "latin1"))).toMatchObject({ commonName: undefined });
+    }
+  });
+
   test("fields that lie about their length tell nothing", () => {
     const fields = Buffer.from([0x20, 0xff, 0xff, 0x07, 0, 0, 0, 0]);
     expect(parseProxyHeader(proxyV2(source, { fields }))).toMatchObject({ commonName: undefined });
