@@ -77,7 +77,7 @@ export function certificateMethod(field: CertificateUser): AuthMethod {
       const user =
         field === "common_name" ? certificate.commonName : certificate.alternativeNames[0];
       if (user === undefined) return { kind: "deny", why: `the certificate has no ${field}` };
-      if (userName !== undefined && userName !== user) {
+      if (userName !== undefined && userName !== "" && userName !== user) {
         return { kind: "deny", why: "another user name than the certificate's" };
       }
       return { kind: "allow", identity: { user, method: "certificate" } };

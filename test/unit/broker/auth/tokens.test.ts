@@ -214,6 +214,10 @@ describe("certificates", () => {
     const nameless = { ...certificate, commonName: undefined };
     expect(ask("common_name", { certificate: nameless })).toMatchObject({ kind: "deny" });
   });
+
+  test("an empty user name is none, as with a token", () => {
+    expect(ask("common_name", { userName: "" })).toMatchObject({ identity: { user: "alice" } });
+  });
 });
 
 test("an empty user name that the http method allows is no name, and no failure", async () => {
