@@ -31,7 +31,10 @@ export function publishPropertiesFault(properties: object): string | undefined {
 }
 
 /** Undefined where the value is as expected. */
-function expectedOf({ type }: PropertyRow, value: unknown): string | undefined {
+function expectedOf({ name, type }: PropertyRow, value: unknown): string | undefined {
+  if (name === "responseTopic" && isText(value) && /^$|[+#]/.test(value)) {
+    return "a topic name, which is not empty and has no wildcard";
+  }
   switch (type) {
     case "text":
       return isText(value) ? undefined : "a text of MQTT";
