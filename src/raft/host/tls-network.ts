@@ -59,7 +59,7 @@ export function createTlsNetwork(certificates: PeerCertificates): TlsNetwork {
 }
 
 function pairOf({ certificate, key, authority }: PeerCertificates): Pair {
-  // No member resumes a session. Who did could go from ticket to ticket past the end of its certificate.
+  // No member resumes a session: ticket after ticket would outlast the certificate.
   const secureOptions = constants.SSL_OP_NO_TICKET;
   return { cert: certificate, key, ca: authority, minVersion: "TLSv1.3", secureOptions };
 }
