@@ -2,8 +2,8 @@
 // passes: host, origin, key, role, size, number at once. It knows no socket.
 //
 // Open without a key, since orchestrators and scrapers have none: /livez, /readyz, /startupz and, where
-// it is allowed, /metrics. The probes name only their checks; metrics have the names of listeners and
-// groups as labels, but none of a client, user or topic.
+// it is allowed, /metrics. Their checks and labels name listeners, members and databases, but no
+// client, user or topic.
 
 import type { Context } from "hono";
 import { HonoBase } from "hono/hono-base";
@@ -254,8 +254,7 @@ class Api {
     if (context.req.query("verbose") === undefined) {
       return answer(isReady ? "ok\n" : `${verdict}\n`, textType, status);
     }
-    // Their sentences name listeners, members, databases and paths: those are for `getHealth`.
-    const lines = checks.map((check) => `[${check.state}] ${check.name}\n`);
+    const lines = checks.map((check) => `[${check.state}] ${check.name}: ${check.message}\n`);
     const progress = state === "starting" ? `${host.progress()}\n` : "";
     return answer(`${verdict}\n${progress}${lines.join("")}`, textType, status);
   }

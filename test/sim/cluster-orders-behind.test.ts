@@ -211,7 +211,8 @@ test("users and rules that are written at all nodes at once end alike at each", 
   // One more at a node: its writes are applied in one go with those of that node.
   const { meta } = a.parts!.store;
   const twin = { users: new StoredUsers(meta, () => undefined), rules: new StoredRules(meta) };
-  await clock.complete(Promise.all([twin.users.load(vi.fn()), twin.rules.load(vi.fn(), vi.fn())]));
+  const events = { changed: vi.fn(), kept: vi.fn(), doubted: vi.fn() };
+  await clock.complete(Promise.all([twin.users.load(vi.fn()), twin.rules.load(events)]));
   const all = [...cluster.machines.map(securityOf), twin];
   for (let round = 0; round < 30; round++) {
     await clock.complete(securityOf(a).users.put("mia", hashes[0]!, 1));

@@ -39,20 +39,39 @@ export const noRules: RuleSet = {
 const fileBytesMax = 64 * 1024 * 1024;
 const rulesMax = 100 * grantsMax;
 
+/** Told of a line that can be read, but hardly says what was meant. By default that refuses all. */
+type OnDoubt = (fault: Error) => void;
+
+const refuse: OnDoubt = (fault) => {
+  throw fault;
+};
+
 /** @throws BROKER_RULES_INVALID with the number of the first line that is wrong. */
-export function parseRuleFile(text: string): RuleSet {
-  return atOnce(ruleFileSlices(text));
+export function parseRuleFile(text: string, onDoubt = refuse): RuleSet {
+  return atOnce(ruleFileSlices(text, onDoubt));
 }
 
 /** `parseRuleFile` a slice at a time. */
-export function* ruleFileSlices(text: string): Slices<RuleSet> {
+export function* ruleFileSlices(text: string, onDoubt = refuse): Slices<RuleSet> {
   if (text.length > fileBytesMax) throw invalid(0, "it is larger than 64 MiB");
   const reader = new RuleReader();
   yield* eachLine(text, (raw, number) => {
     const line = raw.trim();
-    if (line !== "" && !line.startsWith("#")) reader.read(line, number);
+    if (line === "" || line.startsWith("#")) return;
+    const doubt = doubtOf(line);
+    if (doubt !== undefined) onDoubt(invalid(number, doubt));
+    reader.read(line, number);
   });
   return reader.set();
+}
+
+function doubtOf(line: string): string | undefined {
+  // What stands for bytes that could not be decoded: such a denial would match nothing.
+  if (line.includes("\uFFFD")) return "it is not UTF-8";
+  // `topic Deny a/#` would allow the filter "Deny a/#".
+  const [, word] = /^(?:topic|pattern)\s+(\S+)\s/.exec(line) ?? [];
+  if (word === undefined || Object.hasOwn(accesses, word)) return undefined;
+  return `expected read, write, readwrite or deny, not ${JSON.stringify(word)}`;
 }
 
 class RuleReader {
@@ -66,8 +85,6 @@ class RuleReader {
   #count = 0;
 
   read(line: string, number: number): void {
-    // What stands for bytes that could not be decoded: such a denial would match nothing.
-    if (line.includes("\uFFFD")) throw invalid(number, "it is not UTF-8");
     const [word = ""] = line.split(/\s/, 1);
     const rest = line.slice(word.length).trim();
     switch (word) {
@@ -127,10 +144,6 @@ const accesses: Readonly<Record<string, Omit<Grant, "filter">>> = {
 function grantOf(rest: string, number: number): Grant {
   const [word = ""] = rest.split(/\s/, 1);
   const access = Object.hasOwn(accesses, word) ? accesses[word] : undefined;
-  // Else `Deny a/#` would be a filter, and allowed.
-  if (access === undefined && word !== rest) {
-    throw invalid(number, `expected read, write, readwrite or deny, not ${JSON.stringify(word)}`);
-  }
   const filter = access === undefined ? rest : rest.slice(word.length).trim();
   const fault = filter === "" ? "a topic filter is missing" : ruleFilterFault(filter);
   if (fault !== undefined) throw invalid(number, `${JSON.stringify(filter)}: ${fault}`);

@@ -11,6 +11,12 @@ const key = "rules";
 /** A record of the log takes it whole. */
 const textBytesMax = 1024 * 1024;
 
+type RuleEvents = {
+  readonly changed: () => void;
+  readonly kept: (error: unknown) => void;
+  readonly doubted: (fault: Error) => void;
+};
+
 export class StoredRules {
   readonly #meta: MapShard;
   #text = "";
@@ -36,16 +42,21 @@ export class StoredRules {
 
   /**
    * From then on `changed` is told of other rules. What cannot be read later leaves them as they are,
-   * and is told to `kept`.
+   * and is told to `kept`. Lines that `replace` did not always refuse are read as they were then,
+   * and the first is told to `doubted`: only a node that runs can be given other rules.
    * @throws BROKER_RULES_INVALID when they cannot be read now: nothing would be denied without them.
    */
-  async load(changed: () => void, kept: (error: unknown) => void): Promise<void> {
+  async load({ changed, kept, doubted }: RuleEvents): Promise<void> {
     const faults: unknown[] = [];
     let onFault = (error: unknown): void => void faults.push(error);
     const take = (text: string): void => {
       try {
-        this.#set = parseRuleFile(text);
+        let doubt: Error | undefined;
+        this.#set = parseRuleFile(text, (fault) => {
+          doubt ??= fault;
+        });
         this.#text = text;
+        if (doubt !== undefined) doubted(doubt);
         changed();
       } catch (error) {
         onFault(error);

@@ -7,7 +7,7 @@ import type { Command, Io } from "../command.ts";
 import { cliErrors } from "../errors.ts";
 import { exitCodes } from "../exit-codes.ts";
 
-/** Checks are few and their lines short; whatever else answers there is cut. */
+/** Checks are few and their sentences short; whatever else answers there is cut. */
 const textMax = 16 * 1024;
 
 export const health: Command = {

@@ -134,10 +134,11 @@ export class Security {
     await this.users.load((error) =>
       logger.error("node.user_unreadable", { reason: toError(error).message }),
     );
-    await this.rules.load(
-      () => this.#useRules(),
-      (error) => logger.error("node.security_kept", { reason: toError(error).message }),
-    );
+    await this.rules.load({
+      changed: () => this.#useRules(),
+      kept: (error) => logger.error("node.security_kept", { reason: toError(error).message }),
+      doubted: ({ message }) => logger.warn("node.stored_rule_doubtful", { reason: message }),
+    });
     if (this.#asks("jwt")) {
       const { openTokenKeys } = await import("./keys.ts");
       const onChange = (): void => this.#recheck();

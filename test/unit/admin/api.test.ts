@@ -353,7 +353,7 @@ describe("what is open without a key", () => {
   test("/readyz is 200 only when ready and no check failed, and names the checks", async () => {
     const { ask, node } = await adminWorld();
     expect(await ask("/readyz", { key: null })).toMatchObject({ status: 200, text: "ok\n" });
-    expect((await ask("/readyz?verbose", { key: null })).text).toBe("ready\n[ok] log\n");
+    expect((await ask("/readyz?verbose", { key: null })).text).toBe("ready\n[ok] log: fine\n");
     node.state.node = "draining";
     expect((await ask("/readyz", { key: null })).status).toBe(503);
     node.state.node = "starting";

@@ -144,14 +144,6 @@ test("a probe of a node that is not ready is told which checks have failed", asy
   expect((await ask("/readyz", { key: null })).text).toBe("not ready: quorum\n");
 });
 
-test("the sentences of checks, which hold names and paths, are told only to who has a key", async () => {
-  const { ask, node } = await adminWorld();
-  const message = "slab_damaged (shard 0 of tenant-a)";
-  node.host.checks = async () => [{ name: "alarms", state: "warning", message }];
-  expect((await ask("/readyz?verbose", { key: null })).text).toBe("ready\n[warning] alarms\n");
-  expect((await ask("/api/v1/health")).text).toContain(message);
-});
-
 test("a request whose key is revoked while its body comes does nothing", async () => {
   const { app, keys, clock } = await adminWorld();
   const { id, secret } = await clock.complete(keys.create("stolen", "admin"));

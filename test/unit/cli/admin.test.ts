@@ -460,7 +460,7 @@ test("an export to a file that is there leaves it, and begins no work", async ()
 describe("health", () => {
   test("is 0 when ready, 1 with the reasons when not, 4 when nobody answers; no key is sent", async () => {
     const ready = await run(["health"]);
-    expect(ready).toEqual({ code: 0, out: "ready\n[ok] log\n", error: "" });
+    expect(ready).toEqual({ code: 0, out: "ready\n[ok] log: fine\n", error: "" });
     world.node.state.node = "draining";
     expect(await run(["health"])).toMatchObject({ code: 1, out: "not ready: draining\n" });
     expect(await run(["health", "--live"])).toMatchObject({ code: 0, out: "ok\n" });

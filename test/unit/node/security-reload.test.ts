@@ -395,3 +395,22 @@ test.each([
   await security.replaceRules("everyone\ntopic read a\n");
   expect(warned).toEqual(told);
 });
+
+test("stored rules that would be refused today keep no node from starting, and are warned of", async () => {
+  const text = "everyone\ntopic living room/#\ntopic dining room/#\n";
+  const scan: MapShard["scan"] = async (prefix, visit) => {
+    if (prefix === "rules") visit("rules", Buffer.from(text));
+  };
+  const warn = vi.fn();
+  const security = await openSecurity(createSettings({ authorization: { sources: ["rules"] } }), {
+    clock: new SimClock(),
+    random: new SeededRandom(1),
+    logger: { ...silentLogger, warn },
+    meta: { ...meta, scan },
+  });
+  onTestFinished(() => security.close());
+  expect(security.rules.rules.everyone).toHaveLength(2);
+  const reason = expect.stringContaining("line 2");
+  expect(warn.mock.calls).toEqual([["node.stored_rule_doubtful", { reason }]]);
+  await expect(security.replaceRules(text)).rejects.toMatchObject({ code: "BROKER_RULES_INVALID" });
+});
