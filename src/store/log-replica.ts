@@ -20,6 +20,8 @@ import { type Decided, refusalOf, refusals, type ShardRequest } from "./verdict.
 /** What was said of a request in the turn in which it was taken. */
 type Said = { readonly error: CodedError | undefined; readonly refusal: number };
 
+const tooLarge: Said = { error: undefined, refusal: refusals.limit };
+
 const kinds: ReadonlySet<ShardRequest["kind"]> = new Set<ShardRequest["kind"]>([
   ...(["append", "run", "claim", "release", "open_writer", "close_writer"] as const),
   ...(["hold", "release_hold"] as const),
@@ -119,9 +121,12 @@ export class LedLog implements LogReplica {
 
   take(stamp: WriterStamp, request: ShardRequest, done: Decided): void {
     const log = this.#log;
-    const notNow = this.#refusal(stamp, request);
+    const notNow = this.#refusal(request);
     if (notNow !== undefined) return done(notNow, 0, 0);
-    if (request.kind === "append" && isPlain(request)) {
+    const isTooLarge = this.#isTooLarge(stamp, request);
+    const isPlainAppend = request.kind === "append" && isPlain(request);
+    // A repeat may be of one that was too large.
+    if (isPlainAppend && !isTooLarge && log.writers.isNext(stamp)) {
       // Not a spread, which would give each its own hidden class (docs/decisions/053-shapes.md).
       const stamped = Object.assign({}, request.request, { writer: stamp });
       return log.append(stamped, (error, outcome) => {
@@ -132,12 +137,13 @@ export class LedLog implements LogReplica {
       const known = log.writers.decide(stamp, (error, timeUs, refusal) => {
         log.shard.callSafely(() => done(error, timeUs, refusal));
       });
+      if (known === "repeat" && isPlainAppend) log.counters.repeatsAnswered++;
       if (known === "repeat") return;
     } catch (error) {
       return done(asCodedError(error), 0, 0);
     }
-    const fenced = this.#ownerRefusal(request);
-    if (request.kind === "run" && fenced === undefined) {
+    const refused = isTooLarge ? tooLarge : this.#ownerRefusal(request);
+    if (request.kind === "run" && refused === undefined) {
       return log.appendStamped(request.run, stamp, (error, { count, timeUs }) => {
         done(error, error === undefined ? timeUs + count - 1 : 0, 0);
       });
@@ -147,7 +153,7 @@ export class LedLog implements LogReplica {
       done(error, timeUs, refusal);
     };
     log.stamping.begin({ stamp, decided });
-    const { error, refusal } = fenced ?? this.#enter(request);
+    const { error, refusal } = refused ?? this.#enter(request);
     const left = log.stamping.end();
     if (left === undefined) return; // its item says the rest
     const why = error === undefined ? refusal : refusalOf(error, request);
@@ -158,7 +164,7 @@ export class LedLog implements LogReplica {
     log.shard.cook(log.stamping.item(left, undefined, why));
   }
 
-  #refusal(stamp: WriterStamp, request: ShardRequest): CodedError | undefined {
+  #refusal(request: ShardRequest): CodedError | undefined {
     const { shard, evidence } = this.#log;
     const item = evidenceOf(request);
     const isSure = item === undefined || evidence.isOpen(item.publisher);
@@ -167,8 +173,16 @@ export class LedLog implements LogReplica {
       const reason = "leaders changed while its evidence was looked up";
       return storeErrors.proposalRefused({ shard: this.number, reason });
     }
-    const sizeBytes = sizeOf(request) + 2 * namesBytesMax(stamp.name);
-    return shard.refusal ?? shard.sizeError(sizeBytes);
+    return shard.refusal;
+  }
+
+  /** Only the leader knows what patterns add. Sent again, it would hold up all behind it for good. */
+  #isTooLarge(stamp: WriterStamp, request: ShardRequest): boolean {
+    const { shard, generations } = this.#log;
+    const isKept = request.kind === "run" || (request.kind === "append" && request.request.keep);
+    const patternBytes = isKept ? generations.cooking.lts.patternBytesMax : 0;
+    const sizeBytes = sizeOf(request) + 2 * namesBytesMax(stamp.name) + patternBytes;
+    return shard.sizeError(sizeBytes) !== undefined;
   }
 
   /** Of a message that names an owner who is a former one. */
@@ -247,7 +261,7 @@ export class LedLog implements LogReplica {
   }
 }
 
-/** Nothing but the stamp of the node tells its repeats, and it is never decided to do nothing. */
+/** Nothing but the stamp of the node tells its repeats, and only its size can refuse it. */
 function isPlain({ request, owner }: ShardRequest & { kind: "append" }): boolean {
   return request.evidence === undefined && request.writer === undefined && owner === undefined;
 }

@@ -105,6 +105,11 @@ export class WriterTable {
     return "repeat";
   }
 
+  /** Its sequence follows the last that was decided. */
+  isNext(stamp: WriterStamp): boolean {
+    return this.#writers.get(stamp.name)?.decided === stamp.sequence - 1;
+  }
+
   /** What was decided under the stamp in this turn is not proposed: it is decided anew. */
   undecide(stamp: WriterStamp): void {
     const writer = this.#writers.get(stamp.name);

@@ -1,7 +1,10 @@
 // Messages near a limit of size: what one node takes, the leader and all other replicas take too.
 
-import { expect, onTestFinished, test } from "vitest";
-import type { AppendRequest } from "../../src/store/index.ts";
+import { expect, onTestFinished, test, vi } from "vitest";
+import { ltsSettingsDefault } from "../../src/store/core/lts.ts";
+import { type AppendRequest, refusals } from "../../src/store/index.ts";
+import { LedLog } from "../../src/store/log-replica.ts";
+import { parseTopicFilter } from "../../src/topic/index.ts";
 import { MqttCluster } from "../support/mqtt-cluster.ts";
 import { ReplicaThree } from "../support/replica-three.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
@@ -61,3 +64,34 @@ test("a write of more rows than a leader reads is refused at once, and holds up 
   const codes = await clock.complete(Promise.all([65_537, 1].map(write)));
   expect(codes).toEqual(["STORE_LIMIT_REACHED", undefined]);
 });
+
+test.each(["append", "run"])(
+  "what is too large only with the declared patterns is refused, also when it is sent again: %s",
+  async (kind) => {
+    const three = new ReplicaThree("patterns");
+    onTestFinished(() => three.close());
+    const { clock } = three.world;
+    const patterns = Array.from({ length: 20 }, (_, at) => parseTopicFilter(`${at}`.padEnd(1_000)));
+    const lts = { ...ltsSettingsDefault, patterns };
+    const store = await clock.complete(three.open({ shards: 1, lts }));
+    const append = (request: AppendRequest) =>
+      new Promise((resolve) => store.append(request, (error) => resolve(error?.code)));
+    const bytes = Buffer.alloc(three.follower.process!.log.payloadBytesMax - 5_000);
+    const run = { publisher: "p", form: "raw", qos: 1, topics: ["t"], bytes } as const;
+    const take = vi.spyOn(LedLog.prototype, "take");
+    onTestFinished(() => take.mockRestore());
+    const large =
+      kind === "append"
+        ? append(appendRequest("t", "", { frame: bytes }))
+        : new Promise((resolve) => {
+            store.appendRun({ ...run, starts: [0, bytes.length] }, (error) => resolve(error?.code));
+          });
+    expect(await clock.complete(large)).toBe("STORE_LIMIT_REACHED");
+    expect(await clock.complete(append(appendRequest("t", "small")))).toBeUndefined();
+    // The small one has brought the patterns: by now the large one would fit.
+    const [stamp, request] = take.mock.calls[0]!;
+    const again = vi.fn();
+    (take.mock.contexts[0] as LedLog).take(stamp, request, again);
+    expect(again.mock.calls).toEqual([[undefined, expect.any(Number), refusals.limit]]);
+  },
+);
