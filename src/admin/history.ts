@@ -110,10 +110,11 @@ export async function readHistory<T>(
   if (!isFull && throughUs === range.toUs) {
     return { messages, next: undefined, missed: missedOf(gaps, query) };
   }
-  const next =
-    last === undefined || !isFull
-      ? { timeUs: throughUs, shard: Number.MAX_SAFE_INTEGER }
-      : { timeUs: last.timeUs, shard: last.shard };
+  const reached =
+    last === undefined || !isFull ? { timeUs: throughUs, shard: Number.MAX_SAFE_INTEGER } : last;
+  // A shard that gave nothing in time may stand before the last message of the page before.
+  const end = query.after !== undefined && isBefore(reached, query.after) ? query.after : reached;
+  const next = { timeUs: end.timeUs, shard: end.shard };
   const endOf = (shard: ShardNumber): number => startOf({ after: next, fromUs: 0 }, shard);
   const met = gaps.filter(({ shard, fromUs }) => fromUs < endOf(shard));
   const told = [...before, ...met.map(({ shard, toUs }) => [shard, toUs] as const)]

@@ -189,3 +189,25 @@ test("of many shards a few are read at a time", async () => {
   await clock.complete(readHistory(store as never, clock, { ...range, ...page }));
   expect(open).toEqual({ now: 0, most: 8, all: 100 });
 });
+
+test("a shard that gives nothing for a whole page does not bring the last message again", async () => {
+  const clock = new SimClock();
+  const ttv = { timeUs: 5, frame: Buffer.alloc(1), ref: { shard: 1 } };
+  let isStalled = true;
+  type Reading = { positions: Map<number, number>; port: { offer: (ttv: unknown) => boolean } };
+  const store = {
+    logShards: [1, 2],
+    tail: () => new Map([1, 2].map((shard) => [shard, 9])),
+    subscribe: ({ positions, port }: Reading) => {
+      if (positions.get(1)! < ttv.timeUs) port.offer(ttv);
+      const atTail = !isStalled || positions.get(2) === 9;
+      return { atTail, position: (shard: number) => positions.get(shard), close: () => undefined };
+    },
+  };
+  const query = { filter: "#", fromUs: 0, toUs: 9, countMax: 1, bytesMax: 9, show: () => 0 };
+  const read = (after: HistoryPosition | undefined) =>
+    clock.complete(readHistory(store as never, clock, { ...query, after }));
+  const { next } = await read({ timeUs: ttv.timeUs, shard: 1 });
+  isStalled = false;
+  expect((await read(next)).messages).toEqual([]);
+});
