@@ -33,9 +33,11 @@ export async function explainFilter(
     for (const { number, toUs } of log.generations.readable) {
       if (toUs !== undefined && toUs - 1 <= look.sinceUs) continue;
       try {
-        const slab = await log.generations.slabOf(number);
-        if (slab === undefined) continue;
-        const found = await explainSlab(log, slab, filter, look);
+        const found = await log.move.around(async () => {
+          const slab = await log.generations.slabOf(number);
+          return slab && explainSlab(log, slab, filter, look);
+        });
+        if (found === undefined) continue;
         streamsTotal += found.streamCount;
         for (const stream of found.streams) streams.push(stream);
       } catch (error) {

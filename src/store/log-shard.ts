@@ -116,7 +116,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   #rotationUs = Number.POSITIVE_INFINITY;
   readonly #appends = new AppliedAppends(this);
   readonly #missed = new MissedSpans();
-  readonly #move = new LogMove();
+  readonly move = new LogMove();
   /** What is cooked for other nodes carries their stamps. */
   readonly stamping = new Stamping(logItemKind.stamped);
 
@@ -518,7 +518,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
 
   async stage(source: CopySource, facts: readonly KvEntry[]): Promise<StagedState> {
     const staged = await this.#parts.stage(source, facts);
-    return this.#move.to(staged, {
+    return this.move.to(staged, {
       leave: () => this.generations.close(),
       load: this.#parts.load,
       put: (state) => {
@@ -540,7 +540,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   // -------------------------------------------------------------- reading
 
   slabAfter(positionUs: number): LogSlab | undefined | Promise<LogSlab | undefined> {
-    const moving = this.#move.over;
+    const moving = this.move.over;
     if (moving !== undefined) return moving.then(() => this.slabAfter(positionUs));
     return this.generations.slabAfter(positionUs);
   }
@@ -562,7 +562,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   }
 
   async fetch(ref: TtvRef): Promise<PublicTtv | undefined> {
-    await this.#move.over;
+    await this.move.over;
     const ttv = await this.generations.fetch(ref);
     return ttv === undefined ? undefined : toPublicTtv(ttv);
   }
@@ -592,6 +592,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   }
 
   close(): Promise<void> {
+    this.move.end();
     return this.generations.close();
   }
 }

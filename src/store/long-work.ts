@@ -65,7 +65,11 @@ export async function verifySlabs(
   const findings: VerifyFinding[] = [];
   let blocks = 0;
   let ttvs = 0;
+  let before = { place: undefined as Place | undefined, blocks, ttvs, findingCount: 0 };
   await eachSlab("verify", places, options, async (place, reached) => {
+    // A slab that is begun anew counts once.
+    if (before.place !== place) before = { place, blocks, ttvs, findingCount: findings.length };
+    [blocks, ttvs, findings.length] = [before.blocks, before.ttvs, before.findingCount];
     const { database, log, generation } = place;
     const shard = log.number;
     const find = (stream: number, reason: string): void => {
@@ -287,7 +291,9 @@ function slabStep(place: Place, visit: (place: Place, reached: Reached) => Promi
     run: async (reached) => {
       // Dropped since the list was made, or under the work: there is nothing left to look at.
       try {
-        if (!isGone(log, generation)) await visit(place, reached);
+        await log.move.around(async () => {
+          if (!isGone(log, generation)) await visit(place, reached);
+        });
       } catch (error) {
         if (!isGone(log, generation) || isCodedError(error, "STORE_WORK_CANCELLED")) throw error;
       }

@@ -39,7 +39,7 @@ export async function waitingStreams(
   for (const { record, logs } of databases) {
     for (const log of logs) {
       const afterUs = positions.get(log.number) ?? 0;
-      const found = await inShard(log, parsed, { afterUs, nowUs, budget });
+      const found = await log.move.around(() => inShard(log, parsed, { afterUs, nowUs, budget }));
       for (const [structure, { fromUs, isExact }] of found) {
         const { name: database } = record;
         streams.push({ shard: log.number, database, structure, fromUs, isExact });

@@ -1,6 +1,7 @@
 // A log shard on its way from its own state to what was copied from another replica. Readers of slabs
 // wait meanwhile; those that had one open find it closed, and ask anew.
 
+import { isCodedError } from "../../base/index.ts";
 import type { LogState } from "../log-state.ts";
 import type { StagedLog } from "./log-staging.ts";
 import type { StagedState } from "./staged.ts";
@@ -16,9 +17,30 @@ export type LogMoveParts = {
 export class LogMove {
   /** Resolves when it is over; undefined while there is none. */
   over: Promise<void> | undefined;
+  #end = (): void => undefined;
+  #begunCount = 0;
+
+  /** Work on slabs waits for a move, and begins anew where one has closed them under it. */
+  async around<T>(work: () => Promise<T>): Promise<T> {
+    for (;;) {
+      while (this.over !== undefined) await this.over;
+      const countBefore = this.#begunCount;
+      try {
+        return await work();
+      } catch (error) {
+        const isClosed = isCodedError(error) && error.kind === "closed";
+        if (!isClosed || this.#begunCount === countBefore) throw error;
+      }
+    }
+  }
+
+  /** Also of one that has failed, when its shard is closed: nobody waits for ever. */
+  end(): void {
+    this.over = undefined;
+    this.#end();
+  }
 
   to({ checkpoint, rows, counts }: StagedLog, parts: LogMoveParts): StagedState {
-    let end = (): void => undefined;
     const nothing = async (): Promise<void> => undefined;
     return {
       checkpoint,
@@ -27,8 +49,9 @@ export class LogMove {
       settle: nothing,
       abandon: nothing,
       leave: () => {
+        this.#begunCount++;
         this.over = new Promise((resolve) => {
-          end = resolve;
+          this.#end = resolve;
         });
         return parts.leave();
       },
@@ -36,8 +59,7 @@ export class LogMove {
         const state = await parts.load();
         return () => {
           parts.put(state);
-          this.over = undefined;
-          end();
+          this.end();
         };
       },
     };
