@@ -55,6 +55,10 @@ export class Packs {
     this.#parts = parts;
   }
 
+  get isClosed(): boolean {
+    return this.#parts.shelf.isClosed;
+  }
+
   /** Written, and no checkpoint has switched to it yet. */
   isWaiting(number: number): boolean {
     return this.#entries.get(number)?.waiting !== undefined;

@@ -2,6 +2,7 @@
 // is worth while.
 
 import { isCodedError } from "../../base/index.ts";
+import { storeErrors } from "../errors.ts";
 import type { Generations } from "./generations.ts";
 import { layoutName } from "./layouts.ts";
 import type { LogSlab } from "./log-slab.ts";
@@ -70,7 +71,11 @@ export async function repackGeneration(
   }
   if (counts === undefined) return undefined;
   // One that was under way may have begun before.
-  while (packs.isWaiting(number)) await parts.checkpoint();
+  while (packs.isWaiting(number)) {
+    // The shard may go on with the slabs of a copy: then no checkpoint switches to this one.
+    if (packs.isClosed) throw storeErrors.closed();
+    await parts.checkpoint();
+  }
   return isGone() ? undefined : counts;
 }
 
