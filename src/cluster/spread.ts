@@ -98,7 +98,8 @@ export class Spread implements Whereabouts {
       placed.tick();
       const own = this.#parts.host.group(placed.number)?.status();
       if (own === undefined || this.#clearing !== undefined) continue;
-      const epoch = this.#epochToClearFor(own, placed.log.shard.appliedIndex > 0);
+      const { shard, generations } = placed.log;
+      const epoch = this.#epochToClearFor(own, shard.appliedIndex > 0 || generations.hasStaged);
       if (epoch === undefined) continue;
       this.#clearing = this.#clear(placed.number, epoch).finally(() => {
         this.#clearing = undefined;

@@ -517,6 +517,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   }
 
   async stage(source: CopySource, facts: readonly KvEntry[]): Promise<StagedState> {
+    this.generations.hasStaged = true;
     const staged = await this.#parts.stage(source, facts);
     return this.move.to(staged, {
       leave: () => this.generations.close(),

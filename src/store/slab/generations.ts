@@ -71,6 +71,8 @@ export class Generations {
   readonly #renumbered = new Map<number, number>();
   /** Reads of slabs that were mended. */
   readonly waits = new CheckpointWaits();
+  /** Slabs of a copy that is not switched to may lie beside these. */
+  hasStaged = false;
 
   private constructor(parts: GenerationsParts, table: GenerationTable, saved: SavedRows) {
     this.#parts = parts;
@@ -104,7 +106,9 @@ export class Generations {
     // A table that may have lost rows condemns nothing.
     const how = store.isMended ? "set_aside" : "remove";
     const shelf = generations.#shelf;
-    const known = [...table.readable(), ...((await parts.staged?.()) ?? [])];
+    const staged = (await parts.staged?.()) ?? [];
+    generations.hasStaged = staged.length > 0;
+    const known = [...table.readable(), ...staged];
     const left = await shelf.folders.removeOrphans(known, how, store.isCopied);
     if (how === "remove") shelf.removeWhenCopied(left);
     await generations.#openCurrent();
