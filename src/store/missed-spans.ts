@@ -23,7 +23,7 @@ export class MissedSpans {
   }
 }
 
-/** All of a shard above a position, were it to go now. REQUIRES: no block is open. */
+/** All of a shard above a position, were it to go now. Open blocks are not counted. */
 export function allAfter(
   afterUs: number,
   { readable, missing }: { readable: readonly Generation[]; missing: readonly MissingSpan[] },

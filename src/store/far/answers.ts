@@ -8,6 +8,7 @@ import type { Store } from "../api.ts";
 import { amountOfShard } from "../core/generations.ts";
 import { storeErrors } from "../errors.ts";
 import type { LogShard } from "../log-shard.ts";
+import { allAfter } from "../missed-spans.ts";
 import { readPage } from "./pages.ts";
 import { encodeNumbers, encodePage, encodeSummary, type Page, type Question } from "./questions.ts";
 import type { RecentTtvs } from "./recent.ts";
@@ -85,11 +86,19 @@ async function answerOf(
       const timeUs = log.writerResult(question.stamp);
       return encodeNumbers(timeUs === undefined ? [] : [timeUs]);
     }
-    case "facts":
-      return encodeSummary({ ...amountOfShard(log.generations.readable), holds: log.holds.list });
+    case "facts": {
+      const { sizeBytes } = amountOfShard(log.generations.readable);
+      return encodeSummary({ ttvs: ttvsMaxOf(log), sizeBytes, holds: log.holds.list });
+    }
     case "unreleased":
       return encodeNumbers([(await log.evidence.unreleased()).length]);
   }
+}
+
+/** With what is gone. Open blocks are in no count, but were filled since the shard was opened. */
+function ttvsMaxOf({ generations, shard, appendedCount }: LogShard): number {
+  const { spans } = allAfter(0, generations, shard);
+  return spans.reduce((sum, { countMax }) => sum + countMax, appendedCount);
 }
 
 async function newsOf(

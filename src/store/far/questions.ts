@@ -37,6 +37,7 @@ export type Page = {
 
 /** What operators and retention have to know of a shard that is elsewhere. */
 export type ShardSummary = {
+  /** The most that a reader can miss, were the shard to go now. */
   readonly ttvs: number;
   readonly sizeBytes: number;
   readonly holds: readonly Hold[];
