@@ -563,8 +563,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   }
 
   async fetch(ref: TtvRef): Promise<PublicTtv | undefined> {
-    await this.move.over;
-    const ttv = await this.generations.fetch(ref);
+    const ttv = await this.move.around(() => this.generations.fetch(ref));
     return ttv === undefined ? undefined : toPublicTtv(ttv);
   }
 

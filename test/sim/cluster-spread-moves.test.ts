@@ -143,3 +143,24 @@ test.each(["in open blocks", "dropped before"])(
     expect(reader.missedReports[0]?.count).toBeGreaterThanOrEqual(20);
   },
 );
+
+test("a body is fetched from another replica where the one here is cleared under the read", async () => {
+  const five = await new SpreadFive("fetched").start();
+  await fill(five, 3);
+  const reader = new Reader(five.any.store, ["#"], new Map());
+  await five.until(() => reader.subscriber.atTail);
+  const ref = reader.refs[0]!;
+  const spread = Promise.withResolvers<void>();
+  const fetches = five.open.map(async ({ store }) => {
+    const slab = (await store.placedLogs[0]!.log.generations.slabOf(ref.generation))!;
+    const read = slab.readUncached.bind(slab);
+    vi.spyOn(slab, "read").mockImplementation((...all) =>
+      spread.promise.then(() => read(all[0], all[1])),
+    );
+    return store.fetch([ref]);
+  });
+  await five.spread();
+  spread.resolve();
+  const bodies = (await five.complete(Promise.all(fetches))).flat();
+  expect(bodies.map((body) => body?.timeUs)).toEqual(Array(5).fill(ref.timeUs));
+});
