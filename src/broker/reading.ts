@@ -387,8 +387,9 @@ export class Reading
     this.update();
   }
 
-  /** These are read before all others. REQUIRES: nobody changes them. */
+  /** What came with CONNECT is read before all else. REQUIRES: nobody changes it. */
   putBack(bytes: Buffer): void {
+    this.#parts.traffic.notePaid(bytes.length);
     this.#unread.unshift(bytes);
   }
 
@@ -530,8 +531,7 @@ export class Reading
 
   #mayRead(): boolean {
     const { core, output } = this.#parts;
-    if (this.#isTooFast || this.#isInLine) return false;
-    if (this.#isBlocked() || !core.readingWanted) return false;
+    if (this.#isTooFast || this.#isInLine || this.#isBlocked() || !core.readingWanted) return false;
     // Answers to a peer that has gone never leave.
     return this.#close !== undefined || !output.isOver();
   }

@@ -54,6 +54,7 @@ export class Traffic {
   readonly isLimited: boolean;
   readonly #messages: readonly Rate[];
   readonly #bytes: readonly Rate[];
+  #paidBytes = 0;
 
   constructor(messages: ReadonlyArray<Rate | undefined>, bytes: ReadonlyArray<Rate | undefined>) {
     this.#messages = messages.filter((rate) => rate !== undefined);
@@ -63,8 +64,15 @@ export class Traffic {
 
   /** How long the client is not to be read. Acks and pings wait for nobody's messages. */
   charge(messages: number, bytes: number, nowMs: number): number {
-    const waitMs = chargeAll(this.#bytes, bytes, nowMs);
+    const paidBytes = Math.min(bytes, this.#paidBytes);
+    this.#paidBytes -= paidBytes;
+    const waitMs = chargeAll(this.#bytes, bytes - paidBytes, nowMs);
     return messages === 0 ? waitMs : Math.max(waitMs, chargeAll(this.#messages, messages, nowMs));
+  }
+
+  /** So many bytes were charged when they came, and are yet to be read. */
+  notePaid(bytes: number): void {
+    if (this.isLimited) this.#paidBytes += bytes;
   }
 
   /** Until no rate is in debt. */

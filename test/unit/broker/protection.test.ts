@@ -124,6 +124,18 @@ describe("rates", () => {
     },
   );
 
+  test("bytes that come with CONNECT and wait for a rate are charged once", async () => {
+    const world = await BrokerWorld.start({ settings: { bytesPerS: 1000 }, isWhole: true });
+    const beganMs = world.clock.elapsedMs();
+    for (let n = 0; n < 5; n++) {
+      const client = await world.dial();
+      client.say(connecting(`p${n}`), publishing("t", "x".repeat(2000), { id: 1 }));
+      while (client.lines.length < 2) await world.advance(10);
+    }
+    // Ten seconds' worth, of which one was saved up.
+    expect(Math.round((world.clock.elapsedMs() - beganMs) / 1000)).toBe(9);
+  });
+
   test.each([{ messagesPerS: 10 }, { bytesPerS: 60 }])(
     "the time for a login is not spent waiting for what others have sent: %j",
     async (settings) => {
