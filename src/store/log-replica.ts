@@ -176,7 +176,7 @@ export class LedLog implements LogReplica {
     return shard.refusal;
   }
 
-  /** Only the leader knows what patterns add. Sent again, it would hold up all behind it for good. */
+  /** Only the leader knows what patterns add. Sent again, it would hold up all behind it. */
   #isTooLarge(stamp: WriterStamp, request: ShardRequest): boolean {
     const { shard, generations } = this.#log;
     const isKept = request.kind === "run" || (request.kind === "append" && request.request.keep);

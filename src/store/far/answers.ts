@@ -88,7 +88,7 @@ async function answerOf(
     }
     case "facts": {
       const { sizeBytes } = amountOfShard(log.generations.readable);
-      return encodeSummary({ ttvs: ttvsMaxOf(log), sizeBytes, holds: log.holds.list });
+      return encodeSummary({ ttvsMax: ttvsMaxOf(log), sizeBytes, holds: log.holds.list });
     }
     case "unreleased":
       return encodeNumbers([(await log.evidence.unreleased()).length]);

@@ -74,7 +74,7 @@ export class PlacedLog implements ShardSource {
   #isAwaitingNews = false;
   #recent: RecentTtvs | undefined;
   #recentAtMs = 0;
-  #summary: ShardSummary = { ttvs: 0, sizeBytes: 0, holds: [] };
+  #summary: ShardSummary = { ttvsMax: 0, sizeBytes: 0, holds: [] };
   #summaryAtMs = Number.NEGATIVE_INFINITY;
   #isFollowing = false;
   /** Of the last TTV that came from a replica: it is applied while it is offered, as one here is. */
@@ -158,7 +158,7 @@ export class PlacedLog implements ShardSource {
     if (this.#isCurrent()) return this.log.missedToTail(positionUs, wants);
     const toUs = this.appliedUs;
     const fromUs = Math.min(positionUs, toUs);
-    const count = Math.min(toUs - fromUs, this.#summary.ttvs + this.followedCount);
+    const count = Math.min(toUs - fromUs, this.#summary.ttvsMax + this.followedCount);
     return { shard: this.number, fromUs, toUs, count, estimated: true, reason: "expired" };
   }
 

@@ -38,7 +38,7 @@ export type Page = {
 /** What operators and retention have to know of a shard that is elsewhere. */
 export type ShardSummary = {
   /** The most that a reader can miss, were the shard to go now. */
-  readonly ttvs: number;
+  readonly ttvsMax: number;
   readonly sizeBytes: number;
   readonly holds: readonly Hold[];
 };
@@ -161,8 +161,8 @@ export function decodeNumbers(bytes: Uint8Array): number[] {
   return readList(reader, () => reader.varint());
 }
 
-export function encodeSummary({ ttvs, sizeBytes, holds }: ShardSummary): Buffer {
-  const writer = new ByteWriter().varint(ttvs).varint(sizeBytes).varint(holds.length);
+export function encodeSummary({ ttvsMax, sizeBytes, holds }: ShardSummary): Buffer {
+  const writer = new ByteWriter().varint(ttvsMax).varint(sizeBytes).varint(holds.length);
   for (const { name, afterUs, lostTtvs } of holds) {
     writer.string(name).varint(afterUs).varint(lostTtvs);
   }
@@ -172,7 +172,7 @@ export function encodeSummary({ ttvs, sizeBytes, holds }: ShardSummary): Buffer 
 /** @throws BYTES_*. */
 export function decodeSummary(bytes: Uint8Array): ShardSummary {
   const reader = new ByteReader(bytes);
-  const amount = { ttvs: reader.varint(), sizeBytes: reader.varint() };
+  const amount = { ttvsMax: reader.varint(), sizeBytes: reader.varint() };
   const hold = () => ({
     name: reader.string(),
     afterUs: reader.varint(),
