@@ -5,6 +5,7 @@
 // Anything else, an answer too late or too long, a status other than 200: the login is refused for
 // now. Nothing of the answer but its verdict is logged.
 
+import { isUtf8 } from "node:buffer";
 import { parseGrants } from "../acl/rules.ts";
 import { brokerErrors } from "../errors.ts";
 import { type HttpAsk, HttpService } from "../http-service.ts";
@@ -21,6 +22,10 @@ export class HttpMethod implements AuthMethod {
   }
 
   authenticate(request: LoginRequest): Promise<Verdict> {
+    // JSON would make one of many. Not passed on either: the service might have denied its user.
+    if (request.password !== undefined && !isUtf8(request.password)) {
+      return Promise.resolve({ kind: "deny", why: "the http method takes passwords in UTF-8" });
+    }
     return this.#service.ask(questionOf(request), (answer) => verdictOf(request, answer));
   }
 }

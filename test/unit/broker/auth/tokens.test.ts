@@ -184,6 +184,16 @@ describe("the http method", () => {
     expect(await waiting.authenticate(loginRequest({}))).toMatchObject({ kind: "unavailable" });
   });
 
+  test("a password that is no UTF-8 does not pass for another one", async () => {
+    const method = new HttpMethod(async (body) => {
+      const result = JSON.parse(body).password === "p\ufffd" ? "allow" : "deny";
+      return { status: 200, text: JSON.stringify({ result }) };
+    }, 1);
+    const ask = (password: Buffer) => method.authenticate({ ...loginRequest({}), password });
+    expect(await ask(Buffer.from("p\ufffd"))).toMatchObject({ kind: "allow" });
+    expect(await ask(Buffer.from("pä", "latin1"))).toMatchObject({ kind: "deny" });
+  });
+
   test("it is told everything that decides, and a password only in its own field", async () => {
     let body = "";
     const method = new HttpMethod(async (text) => {
