@@ -14,8 +14,7 @@ import type { CommandInput, Io, OptionSpec } from "../command.ts";
 import { cliErrors } from "../errors.ts";
 
 // An import would load all that the module has getters for: its streams and promises.
-const { chmodSync, mkdirSync, readFileSync, renameSync, writeFileSync } =
-  process.getBuiltinModule("node:fs");
+const fs = process.getBuiltinModule("node:fs");
 
 const urlOption: OptionSpec = {
   flags: "--url <url>",
@@ -120,7 +119,7 @@ export function readContexts(io: Io): Contexts {
   const path = contextsPath(io);
   let text: string;
   try {
-    text = readFileSync(path, "utf8");
+    text = fs.readFileSync(path, "utf8");
   } catch (error) {
     const { code, message } = toError(error) as NodeJS.ErrnoException;
     if (code === "ENOENT" || code === "ENOTDIR") return none;
@@ -158,11 +157,24 @@ function parseContexts(text: string): Contexts | undefined {
 export function writeContexts(io: Io, contexts: Contexts): void {
   const path = contextsPath(io);
   try {
-    mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
-    writeFileSync(`${path}.new`, `${JSON.stringify(contexts, null, 2)}\n`, { mode: 0o600 });
-    chmodSync(`${path}.new`, 0o600);
-    renameSync(`${path}.new`, path);
+    fs.mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
+    const text = `${JSON.stringify(contexts, null, 2)}\n`;
+    fs.writeFileSync(`${path}.new`, text, { mode: 0o600, flush: true });
+    fs.chmodSync(`${path}.new`, 0o600);
+    fs.renameSync(`${path}.new`, path);
+    syncFolder(dirname(path));
   } catch (error) {
     throw cliErrors.unreadableFile({ path, reason: toError(error).message }, error);
+  }
+}
+
+function syncFolder(path: string): void {
+  const fd = fs.openSync(path, "r");
+  try {
+    fs.fsyncSync(fd);
+  } catch {
+    // Not every system syncs folders. The old file or the new one is there then, and whole.
+  } finally {
+    fs.closeSync(fd);
   }
 }
