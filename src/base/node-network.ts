@@ -77,12 +77,40 @@ function listenOnce(address: ListenAddress, door: Door): Promise<Listener> {
       door.open(socket);
     });
     server.once("error", reject);
-    server.listen({ ...address, backlog: waitingAcceptsMax }, () => {
+    server.once("listening", () => {
       server.off("error", reject);
       if (door.isPlain) acceptHandles(server, probeAfterMs, door.accept);
       resolve(new NodeListener(server, door));
     });
+    if ("path" in address) listenAtPath(server, address.path);
+    else server.listen({ ...address, backlog: waitingAcceptsMax });
   });
+}
+
+/** The group may connect; who is in it is the operator's choice. */
+const socketMode = 0o660;
+
+/** The mode is set between bind and listen: a connection that was made before it would stay. */
+function listenAtPath(server: net.Server, path: string): void {
+  if (net.BoundSocket !== undefined && "isPipe" in net.BoundSocket.prototype) {
+    const bound = new net.BoundSocket({ path } as net.BoundSocketOptions);
+    try {
+      fs.chmodSync(path, socketMode);
+      server.listen(bound, waitingAcceptsMax);
+    } finally {
+      // Nothing, once the server has taken it.
+      bound[Symbol.dispose]();
+    }
+    return;
+  }
+  // The first releases of Node.js 26 do both in one call.
+  server.listen({ path, backlog: waitingAcceptsMax, exclusive: true });
+  try {
+    if (server.listening) fs.chmodSync(path, socketMode);
+  } catch (error) {
+    server.close();
+    throw error;
+  }
 }
 
 type Inner = { readonly tls: TlsDoor | undefined; readonly webSocket: WebSocketDoor | undefined };

@@ -1,7 +1,6 @@
 // The listeners of the settings, bound one after the other; all or none. What is done with an
 // accepted connection is the broker's matter.
 
-import { promises as fs } from "node:fs";
 import net from "node:net";
 import {
   Closer,
@@ -57,9 +56,6 @@ export async function openListeners(
   return { bound, close: () => closer.close() };
 }
 
-/** The group may connect; who is in it is the operator's choice. */
-const socketMode = 0o660;
-
 async function openListener(
   settings: Settings,
   name: string,
@@ -72,7 +68,6 @@ async function openListener(
   if (material !== undefined) checkedExpiryMs(tls, material);
   const at = type === "unix" ? { path } : { host, port };
   const listener = closer.own(await listen(name, at, optionsOf(settings, own, material)));
-  if (type === "unix") await fs.chmod(path, socketMode);
   if (material !== undefined) {
     await certificates.watch(name, tls, material, (next) => listener.setTls?.(next));
   }

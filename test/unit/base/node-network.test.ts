@@ -69,6 +69,25 @@ describe("TCP", () => {
 });
 
 describe("Unix socket", () => {
+  test("it has mode 0660 before it listens, whatever the umask is", async () => {
+    const dir = fs.mkdtempSync(join(tmpdir(), "flagstone-net-"));
+    const path = join(dir, "socket");
+    const modes: Array<number | undefined> = [];
+    const { listen } = net.Server.prototype;
+    using _listen = vi.spyOn(net.Server.prototype, "listen").mockImplementation(function (
+      this: net.Server,
+      ...call
+    ) {
+      modes.push(fs.existsSync(path) ? fs.statSync(path).mode & 0o777 : undefined);
+      return listen.apply(this, call);
+    });
+    const listener = await nodeNetwork.listen({ path }, () => idle);
+    expect([modes, listener.address]).toEqual([[0o660], { path }]);
+    await listener.close();
+    expect(fs.existsSync(path)).toBe(false);
+    fs.rmSync(dir, { recursive: true });
+  });
+
   test("a socket file left over by a killed process is replaced, a file is not", async () => {
     const dir = fs.mkdtempSync(join(tmpdir(), "flagstone-net-"));
     const path = join(dir, "socket");
