@@ -128,7 +128,7 @@ export class Broker implements ConnectionOwner {
   readonly #hooks: HookRunner | undefined;
   readonly #sys: SysTopics;
   readonly #startedMs: number;
-  #connectedMax = 0;
+  #clientsMax = 0;
   readonly #detaching = new Set<Promise<void>>();
   #closing: Promise<void> | undefined;
   #whenEmpty: (() => void) | undefined;
@@ -411,12 +411,15 @@ export class Broker implements ConnectionOwner {
   #sysFacts(durableConnected: number): SysFacts {
     const { clock, version = "", memoryBytes = () => 0 } = this.#components;
     const { durable, connected } = this.sessions.counts();
-    this.#connectedMax = Math.max(this.#connectedMax, connected);
+    const { qos0Dropped, backlogDropped } = this.sessions.counters;
+    const away = Math.max(0, durable - durableConnected);
+    this.#clientsMax = Math.max(this.#clientsMax, connected + away);
     return {
       version,
       counters: this.counters,
       connected,
-      connectedMax: this.#connectedMax,
+      clientsMax: this.#clientsMax,
+      deliveriesDropped: qos0Dropped + backlogDropped,
       uptimeS: (clock.elapsedMs() - this.#startedMs) / 1000,
       durableSessions: durable,
       durableConnected,

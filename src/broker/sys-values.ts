@@ -11,20 +11,23 @@ export type SysFacts = {
   /** Sessions on disk, connected or not. */
   readonly durableSessions: number;
   readonly durableConnected: number;
-  /** Most clients that were connected at once. */
-  readonly connectedMax: number;
+  /** Most clients, connected or away, at any look so far. */
+  readonly clientsMax: number;
+  /** For want of room. What finds a connection full and waits is not among them. */
+  readonly deliveriesDropped: number;
   readonly liveFilters: number;
   readonly memoryBytes: number;
 };
 
 /** Counters that the averages are made of. */
-export function loadTopics({ counters }: SysFacts): ReadonlyMap<string, number> {
+export function loadTopics(facts: SysFacts): ReadonlyMap<string, number> {
+  const { counters } = facts;
   const received = publishesReceived(counters);
   const sent = deliveries(counters);
   return new Map([
     ["publish/received", received],
     ["publish/sent", sent],
-    ["publish/dropped", dropped(counters)],
+    ["publish/dropped", dropped(facts)],
     ["bytes/received", counters.bytesReceived],
     ["bytes/sent", counters.bytesSent],
     ["sockets", counters.connectionsAccepted],
@@ -43,10 +46,10 @@ export function* sysValues(facts: SysFacts): Iterable<readonly [topic: string, v
     "clients/active": connected,
     "clients/disconnected": away,
     "clients/inactive": away,
-    "clients/maximum": Math.max(facts.connectedMax, connected + away),
+    "clients/maximum": facts.clientsMax,
     "publish/messages/received": publishesReceived(counters),
     "publish/messages/sent": deliveries(counters),
-    "publish/messages/dropped": dropped(counters),
+    "publish/messages/dropped": dropped(facts),
     "messages/received": publishesReceived(counters),
     "messages/sent": deliveries(counters),
     "messages/stored": counters.publishesStored,
@@ -69,6 +72,6 @@ function deliveries(counters: BrokerCounters): number {
   return counters.deliveriesQos0 + counters.deliveriesQos1 + counters.deliveriesQos2;
 }
 
-function dropped(counters: BrokerCounters): number {
-  return counters.deliveriesFull + counters.qos0Shed + counters.publishesDenied;
+function dropped({ counters, deliveriesDropped }: SysFacts): number {
+  return deliveriesDropped + counters.qos0Shed + counters.publishesDenied;
 }

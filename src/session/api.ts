@@ -260,8 +260,10 @@ export interface Sessions {
     readonly unackedCopies: { readonly sizeBytes: number };
     readonly inFlightTotal: { readonly count: number };
   };
-  /** They grow as readers fall behind into queues in memory, and work them off. */
-  readonly counters: { readonly memoryQueuesBegun: number; readonly memoryQueueTaken: number };
+  /** They grow as readers fall behind into queues in memory, work them off, or lose messages. */
+  readonly counters: Readonly<
+    Record<"memoryQueuesBegun" | "memoryQueueTaken" | "qos0Dropped" | "backlogDropped", number>
+  >;
   /**
    * From memory: no other clients than these are owed anything in these log shards. Undefined where
    * that is not known, or reading all sessions is faster than reading these.

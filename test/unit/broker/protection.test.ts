@@ -465,6 +465,37 @@ describe("the broker's own topics", () => {
     expect(c.take().at(-1)).toBe(`publish ${topic} 1 q0 retain`);
   });
 
+  test("what waits for a slow reader does not count as dropped; what is lost does", async () => {
+    const sessions = { inflightBytesMax: 64 * 1024 * 1024 };
+    const world = await BrokerWorld.start({ isWhole: true, sessions });
+    const [s, p] = [await world.connect("s", durable), await world.connect("p")];
+    s.autoAck = true;
+    s.subscribe("t");
+    await world.advance();
+    s.transport.pause();
+    const flood = async (qos: 0 | 1) => {
+      for (let id = 1; id <= 40; id++) p.publish("t", "x".repeat(200_000), { qos, id: id * qos });
+      await world.advance(2000);
+      const c = (await world.connect("c")).subscribe("$SYS/broker/publish/messages/dropped");
+      await world.advance();
+      return Number(c.take().at(-1)!.split(" ")[2]);
+    };
+    const dropped = await flood(1);
+    expect(world.broker.counters.deliveriesFull).toBeGreaterThan(0);
+    expect([dropped, await flood(0)]).toEqual([0, 40]);
+  });
+
+  test("the maximum of clients does not fall when sessions end", async () => {
+    const world = await BrokerWorld.start();
+    for (const id of ["a", "b"]) (await world.connect(id, durable)).drop();
+    const c = (await world.connect("c")).subscribe("$SYS/broker/clients/maximum");
+    await world.advance();
+    const { inspector } = world.broker.sessions;
+    await world.clock.complete(inspector.end({}, { countMax: 2, dryRun: false }));
+    await world.advance(10_000);
+    expect(c.take().flatMap((line) => /maximum (\d+)/.exec(line)?.[1] ?? [])).toEqual(["3", "3"]);
+  });
+
   test("$SYS/# and $flagstone/# give every figure; nothing of it is stored", async () => {
     const world = await BrokerWorld.start();
     const c = await world.connect("c", durable);
