@@ -45,6 +45,7 @@ import {
 } from "./core/records.ts";
 import type { Interest } from "./groups/interest.ts";
 import type { Groups } from "./groups/member.ts";
+import type { ClosedState } from "./inspect/closed-state.ts";
 import {
   clientOfDue,
   duePrefix,
@@ -433,4 +434,21 @@ export function guarded(
 /** As `guardsOf`, and no operator has changed it at another node. */
 export function unchangedGuardsOf(stored: StoredSession): MapGuard[] {
   return [...guardsOf(stored), { key: stored.keys.cursor, timeUs: stored.cursorAtUs }];
+}
+
+/** Of a session without a connection: its cursor, and what its timer knows of it. */
+export function stateWrites(stored: StoredSession, state: ClosedState): MapWrite[] {
+  const { keys, claim, closed, incarnation } = stored;
+  const cursor = encodeCursor({ positions: state.cursor, dropped: state.dropped });
+  const writes: MapWrite[] = [{ key: keys.cursor, value: cursor }];
+  if (closed !== undefined && closed.dueUs !== 0) {
+    const due = encodeDue({ clientId: claim.clientId, user: claim.user, incarnation, ...state });
+    writes.push({ key: keys.due(closed.dueUs), value: due });
+  }
+  return writes;
+}
+
+/** As a session stands in the store. */
+export function closedStateOf({ cursor, inFlight, dropped }: StoredSession) {
+  return { cursor, inFlight: inFlight.length, dropped };
 }

@@ -23,7 +23,12 @@ import {
 } from "../../src/base/index.ts";
 import { Tap } from "../../src/broker/index.ts";
 import { createFrame } from "../../src/mqtt/index.ts";
-import type { GroupInspector, SessionInspector, SessionSummary } from "../../src/session/index.ts";
+import type {
+  GroupInspector,
+  SessionInspector,
+  SessionQuery,
+  SessionSummary,
+} from "../../src/session/index.ts";
 import type {
   Alarm,
   DatabaseInfo,
@@ -176,8 +181,8 @@ export function paperNode() {
     filters: [subscription("x/+"), subscription(`own/${clientId}`)],
   });
   const has = (clientId: string): boolean => all.some((each) => each.clientId === clientId);
-  const changed = async ({ clientIdPrefix = "b" }: { readonly clientIdPrefix?: string }) => ({
-    clientIds: [clientIdPrefix],
+  const changed = async ({ clientId = "a", clientIdPrefix = "b" }: SessionQuery) => ({
+    clientIds: has(clientId) ? [clientIdPrefix] : [],
     spared: [],
     next: undefined,
   });

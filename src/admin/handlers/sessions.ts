@@ -143,10 +143,12 @@ async function changeSessions(
   const { clientId } = query;
   const asksBacklog = change === "purge" || query.backlog !== undefined;
   await Promise.all([reach?.states(clientId), asksBacklog && reach?.logs()]);
-  if (clientId !== undefined && (await sessions.get(clientId)) === undefined) {
+  const changed = await sessions[change](query, { ...pageRequest({ after, limit }), dryRun });
+  // Not asked before: a damaged session can be ended, but not shown.
+  const isFound = changed.clientIds.length + changed.spared.length > 0;
+  if (!isFound && clientId !== undefined && (await sessions.get(clientId)) === undefined) {
     throw missing("durable session of client", clientId);
   }
-  const changed = await sessions[change](query, { ...pageRequest({ after, limit }), dryRun });
   const spared = changed.spared.length > 0 ? [...changed.spared] : undefined;
   return given({ clientIds: [...changed.clientIds], spared, next: changed.next, dryRun });
 }

@@ -7,6 +7,7 @@ import { fetchBodies } from "../bodies.ts";
 import type { SessionContext } from "../context.ts";
 import { chooseDelivery, isExpired } from "../core/choose.ts";
 import { sessionErrors } from "../errors.ts";
+import { sharedTopicFilter } from "../groups/member.ts";
 import type { StoredSession } from "../stored-session.ts";
 import { checkedCount, pageCountMax } from "./page.ts";
 import { type PeekOptions, peekBacklog } from "./peek.ts";
@@ -89,4 +90,13 @@ function parseWhole(text: string | undefined): number {
   const value = Number(text);
   if (Number.isSafeInteger(value)) return value;
   throw sessionErrors.pageInvalid({ what: "after", max: pageCountMax });
+}
+
+/** Its filters that keep messages: above QoS 0 and not shared. */
+export function readWith({ subscriptions }: StoredSession) {
+  return subscriptions.flatMap(({ subscription, start }) => {
+    const { filter, qos } = subscription;
+    if (qos === 0 || sharedTopicFilter(filter) !== undefined) return [];
+    return [{ filter, start, context: subscription }];
+  });
 }

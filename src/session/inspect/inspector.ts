@@ -29,27 +29,26 @@ import {
   decodeClosed,
   decodeSubscription,
   encodeCursor,
-  encodeDue,
   type Owner,
 } from "../core/records.ts";
 import type { DurableSession } from "../durable.ts";
 import { sessionErrors } from "../errors.ts";
 import { interestOf } from "../groups/interest.ts";
-import { sharedTopicFilter } from "../groups/member.ts";
 import { sessionKeys } from "../keys.ts";
 import { Lanes } from "../lanes.ts";
 import { listAll } from "../listing.ts";
 import type { BuiltWrites } from "../state-writer.ts";
 import {
+  closedStateOf,
   deleteKey,
   dropWrites,
   readStoredSession,
   type StoredSession,
+  stateWrites,
   unchangedGuardsOf,
 } from "../stored-session.ts";
 import type { Turnstile } from "../turnstile.ts";
-import { type Backlog, backlogPage, countBacklog } from "./backlog.ts";
-import type { ClosedState } from "./closed-state.ts";
+import { type Backlog, backlogPage, countBacklog, readWith } from "./backlog.ts";
 import { hasBacklog, isBacklogCertain, isMatch, type TableEntry, waitingBehind } from "./entry.ts";
 import { readLeftStates } from "./left-states.ts";
 import { checkedCount } from "./page.ts";
@@ -99,8 +98,10 @@ export class Inspector implements SessionInspector {
     const sessions: SessionSummary[] = [];
     // Together: each read waits for turns of the loop, which others may make long.
     for (let at = 0; at < found.length; at += lanesMax) {
-      const some = found.slice(at, at + lanesMax).map((entry) => this.#summaryOf(entry));
-      // Without those that have ended since they were found.
+      const some = found
+        .slice(at, at + lanesMax)
+        .map((entry) => this.#unlessDamaged(entry.clientId, this.#summaryOf(entry)));
+      // Without those that have ended since they were found, or cannot be read.
       sessions.push(...(await Promise.all(some)).filter((summary) => summary !== undefined));
     }
     return { sessions, next, total };
@@ -134,8 +135,19 @@ export class Inspector implements SessionInspector {
 
   async subscriptionsOf(clientId: string): Promise<readonly Subscription[]> {
     const { store } = this.#parts.context;
-    const entries = await listAll(store.state(clientId), sessionKeys(clientId).subPrefix);
-    return entries.map(({ value }) => decodeSubscription(value).subscription);
+    const read = listAll(store.state(clientId), sessionKeys(clientId).subPrefix).then((entries) =>
+      entries.map(({ value }) => decodeSubscription(value).subscription),
+    );
+    return (await this.#unlessDamaged(clientId, read)) ?? [];
+  }
+
+  /** One session must not keep a list from showing the others. */
+  #unlessDamaged<T>(clientId: string, read: Promise<T>): Promise<T | undefined> {
+    return read.catch((error: unknown) => {
+      if (!isCodedError(error, "SESSION_RECORD_CORRUPT")) throw error;
+      this.#parts.context.logger.error("session.record_corrupt", { clientId, error });
+      return undefined;
+    });
   }
 
   mayHave(clientId: string, isWanted: (filter: string) => boolean): boolean {
@@ -502,9 +514,19 @@ export class Inspector implements SessionInspector {
     // Where its node cannot be asked, what that still writes is refused.
     const ended = this.#operate({ what: "end", clientId, filter: "" }).catch(() => undefined);
     if ((await ended) !== undefined) return;
-    return this.#inTurnOfAny(clientId, async (stored): Promise<undefined> => {
-      await this.#parts.closing.end(stored);
-    });
+    return this.#whileAway(clientId, () => this.#endStored(clientId));
+  }
+
+  /** What damage has left goes as by a clean start. Not on a cluster, where that has no guard. */
+  async #endStored(clientId: string): Promise<undefined> {
+    const { closing, context, table } = this.#parts;
+    const isAlone = context.owner === undefined;
+    const read = this.#read(clientId);
+    const stored = await (isAlone ? this.#unlessDamaged(clientId, read) : read);
+    if (stored !== undefined) await closing.end(stored);
+    else if (isAlone && table.get(clientId) !== undefined) {
+      await closing.erase(clientId, { reason: "an operator has ended it" });
+    }
   }
 
   /** A close or a takeover that came first has let it live on: then it is ended where it is now. */
@@ -544,14 +566,17 @@ export class Inspector implements SessionInspector {
     clientId: string,
     task: (stored: StoredSession) => Promise<T>,
   ): Promise<T | CameBack | undefined> {
-    const { turnstile, attached, context } = this.#parts;
-    return turnstile.run(clientId, async () => {
-      if (attached(clientId) !== undefined) return cameBack;
-      return context.largeSessions.run(clientId, async () => {
-        const stored = await this.#read(clientId);
-        return stored === undefined ? undefined : task(stored);
-      });
+    return this.#whileAway(clientId, async () => {
+      const stored = await this.#read(clientId);
+      return stored === undefined ? undefined : task(stored);
     });
+  }
+
+  #whileAway<T>(clientId: string, task: () => Promise<T>): Promise<T | CameBack> {
+    const { turnstile, attached, context } = this.#parts;
+    return turnstile.run(clientId, async () =>
+      attached(clientId) === undefined ? context.largeSessions.run(clientId, task) : cameBack,
+    );
   }
 
   #read(clientId: string): Promise<StoredSession | undefined> {
@@ -566,30 +591,4 @@ export class Inspector implements SessionInspector {
 
 function asksState({ backlog, dropped }: SessionQuery): boolean {
   return backlog !== undefined || dropped !== undefined;
-}
-
-/** Its filters that keep messages: above QoS 0 and not shared. */
-function readWith({ subscriptions }: StoredSession) {
-  return subscriptions.flatMap(({ subscription, start }) => {
-    const { filter, qos } = subscription;
-    if (qos === 0 || sharedTopicFilter(filter) !== undefined) return [];
-    return [{ filter, start, context: subscription }];
-  });
-}
-
-/** Of a session without a connection: its cursor, and what its timer knows of it. */
-function stateWrites(stored: StoredSession, state: ClosedState): MapWrite[] {
-  const { keys, claim, closed, incarnation } = stored;
-  const cursor = encodeCursor({ positions: state.cursor, dropped: state.dropped });
-  const writes: MapWrite[] = [{ key: keys.cursor, value: cursor }];
-  if (closed !== undefined && closed.dueUs !== 0) {
-    const due = encodeDue({ clientId: claim.clientId, user: claim.user, incarnation, ...state });
-    writes.push({ key: keys.due(closed.dueUs), value: due });
-  }
-  return writes;
-}
-
-/** As a session stands in the store. */
-export function closedStateOf({ cursor, inFlight, dropped }: StoredSession) {
-  return { cursor, inFlight: inFlight.length, dropped };
 }

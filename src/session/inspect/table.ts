@@ -65,7 +65,7 @@ export class SessionTable {
   among({ clientId, clientIdPrefix = "" }: SessionQuery): Iterable<TableEntry> {
     if (clientId === undefined) return this.behind(clientIdPrefix, "");
     const named = this.get(clientId);
-    return named?.clientId.startsWith(clientIdPrefix) ? [named] : [];
+    return named?.clientId === clientId && clientId.startsWith(clientIdPrefix) ? [named] : [];
   }
 
   /** Sessions with a prefix from the first behind `after` on, in order of client ids. */

@@ -1,0 +1,61 @@
+// What an operator can do about a session whose records are damaged. It never expires, and what waits
+// for it is kept.
+
+import { expect, test } from "vitest";
+import { sessionHandlers } from "../../../src/admin/handlers/sessions.ts";
+import { World } from "../../support/session-world.ts";
+
+const garbage = Buffer.from([1, 255, 255]);
+
+/** `other` and `s` have subscribed `t`, and were connected at a crash. */
+async function damaged(key: string, value: Buffer | undefined) {
+  const world = await World.start();
+  for (const clientId of ["other", "s"]) {
+    await (await world.client(clientId).connect()).subscribe("t");
+  }
+  world.store.state("s").write([{ key, value }], [], () => undefined);
+  await world.advance(100);
+  await world.crash();
+  await world.advance(40_000);
+  const { inspector } = world.sessions;
+  const running = () => ({ sessions: inspector });
+  const handlers = sessionHandlers(running as never, {} as never);
+  const end = (body: object) => {
+    const call = handlers.endSessions as (input: object) => Promise<unknown>;
+    return world.clock.complete(call({ body: { dryRun: false, ...body } }));
+  };
+  return { world, inspector, end };
+}
+
+test("a damaged session hides no other from a list, and is logged", async () => {
+  const { world, inspector } = await damaged("session/s/claim", garbage);
+  world.logged.length = 0;
+  const { sessions } = await world.clock.complete(inspector.list({}, { countMax: 10 }));
+  expect(sessions.map(({ clientId }) => clientId)).toEqual(["other"]);
+  expect(world.logged).toContain("session.record_corrupt");
+});
+
+test("a damaged subscription does not fail the list of subscriptions", async () => {
+  const { world, inspector } = await damaged("sub/s/t", garbage);
+  expect(await world.clock.complete(inspector.subscriptionsOf("s"))).toEqual([]);
+});
+
+test.each([
+  ["session/s/claim", "damaged", garbage],
+  ["session/s/claim", "gone", undefined],
+  ["session/s/ids", "damaged", garbage],
+  ["sub/s/t", "damaged", garbage],
+])("a session whose row %s is %s can be ended", async (key, _how, value) => {
+  const { world, end } = await damaged(key, value);
+  expect(await end({ clientId: "s" })).toMatchObject({ clientIds: ["s"] });
+  expect(world.sessions.counts().durable).toBe(1);
+  await expect(end({ clientId: "s" })).rejects.toMatchObject({ code: "ADMIN_THING_NOT_FOUND" });
+  await end({ all: true });
+  expect(world.store.stateShards.flatMap((shard) => shard.keys())).toEqual([]);
+  expect([...world.store.interest.counts.keys()]).toEqual([]);
+});
+
+test("a session of a newer version is not taken for damage", async () => {
+  const { end } = await damaged("session/s/ids", Buffer.from([99, 0]));
+  await expect(end({ clientId: "s" })).rejects.toMatchObject({ code: "SESSION_RECORD_VERSION" });
+});
