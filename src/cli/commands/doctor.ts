@@ -19,7 +19,7 @@ export const doctor: Command = {
     { flags: "--config <file>", doc: "with --data: the configuration it will be started with" },
     {
       flags: "--bundle <file>",
-      doc: "write a report for others; it holds no names and no secrets",
+      doc: "write a report for others; it holds no secrets, clients, topics or addresses",
     },
     outputOption,
     ...targetOptions,
