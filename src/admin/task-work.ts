@@ -112,12 +112,15 @@ async function patiently(
   }
 }
 
-/** @throws STORE_DATABASE_NOT_FOUND where the one asked for is gone, whoever has its name now. */
+/**
+ * @throws STORE_DATABASE_NOT_FOUND where the one asked for is gone, whoever has its name now;
+ * STORE_SHARD_NOT_FOUND where only a shard of it was named.
+ */
 function checkDatabase({ stored: { options, shardsLeft }, store }: TaskRun): void {
-  const { database } = options;
-  if (database === undefined) return;
+  const { database, shard } = options;
   if (store.operator.shards(database).some(({ number }) => shardsLeft.includes(number))) return;
-  throw storeErrors.databaseMissing({ database });
+  if (database !== undefined) throw storeErrors.databaseMissing({ database });
+  if (shard !== undefined) throw storeErrors.shardMissing({ shard });
 }
 
 /** What the work of a kind counts, for a task that has not told anything yet. */

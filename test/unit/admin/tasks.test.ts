@@ -235,6 +235,19 @@ test.each([
   expect(tasks.get(id)).toMatchObject({ state: "failed", error: "there is no database m" });
 });
 
+test("a verify of one shard fails where that is dropped: it has looked at nothing", async () => {
+  const { open, store, clock, pass } = machine();
+  const tasks = await open();
+  tasks.begin(store);
+  const { id } = await clock.complete(tasks.start("verify", { shard: 2 }));
+  await clock.complete(tasks.steer(id, "pause"));
+  store.operator.verify = () => Promise.reject(storeErrors.shardMissing({ shard: 2 }));
+  store.operator.shards = () => [{ number: 1 } as ShardInfo];
+  await clock.complete(tasks.steer(id, "resume"));
+  await pass(20_000);
+  expect(tasks.get(id)).toMatchObject({ state: "failed", error: "there is no such shard: 2" });
+});
+
 test("a task that fails says why", async () => {
   const { open, store, clock, pass, state } = machine();
   state.failAt = 2;
