@@ -217,7 +217,7 @@ async function dropGenerations(run: TaskRun): Promise<void> {
   const tell = (step: string): void => {
     const done = Number(stored.report.generations ?? 0);
     // Each step ends with a checkpoint, which may wait for room as long as there is none.
-    const isShort = operator.alarms().some(({ subject }) => subject === "volume");
+    const isShort = operator.alarms().some(({ name }) => name.startsWith("volume_"));
     const what = isShort ? `${step}; the volume lacks room` : step;
     onProgress({ done, total, unit: "generations", what });
   };

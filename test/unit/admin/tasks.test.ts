@@ -332,7 +332,7 @@ test("a drop that waits on a full volume says so, for as long as that lasts", as
   state.alarms = [{ name: "volume_low", subject: "volume" } as Alarm];
   await pass(1000);
   expect(tasks.get(id).phase).toBe("removing folders; the volume lacks room");
-  state.alarms = [];
+  state.alarms = [{ name: "slab_hangs", subject: "volume" } as Alarm];
   await pass(1000);
   expect(tasks.get(id).phase).toBe("removing folders");
 });
