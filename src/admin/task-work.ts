@@ -91,7 +91,14 @@ export function workOff(run: TaskRun): Promise<void> {
 
 /** Between two looks at a replica that is being copied. */
 const copyWaitMs = 1_000;
-const behindCodes = ["ADMIN_NO_COPY", "ADMIN_BEHIND", "ADMIN_NO_MAJORITY", "ADMIN_NODE_NOT_READY"];
+const behindCodes = [
+  "ADMIN_NO_COPY",
+  "ADMIN_BEHIND",
+  "ADMIN_NO_MAJORITY",
+  "ADMIN_NODE_NOT_READY",
+  // No leader has answered a step of a drop, which may be done twice.
+  "STORE_FATE_UNKNOWN",
+];
 
 /** One that has begun goes on when the node has caught up; a new one is refused. */
 async function patiently(

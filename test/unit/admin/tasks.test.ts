@@ -337,6 +337,20 @@ test("a drop that waits on a full volume says so, for as long as that lasts", as
   expect(tasks.get(id).phase).toBe("removing folders");
 });
 
+test("a drop whose step finds no leader goes on when there is one", async () => {
+  const { open, store, clock, pass, dropped } = machine();
+  const tasks = await open();
+  tasks.begin(store);
+  const { id } = await clock.complete(tasks.start("drop", { untilUs: 30 }));
+  const { dropUntil } = store.operator;
+  store.operator.dropUntil = () => Promise.reject(storeErrors.fateUnknown({ shard: 2 }));
+  await pass(5_000);
+  expect([tasks.get(id).state, dropped]).toEqual(["running", [10]]);
+  store.operator.dropUntil = dropUntil;
+  await pass(5_000);
+  expect(tasks.get(id)).toMatchObject({ state: "done", report: { generations: 9, held: 0 } });
+});
+
 test("a task that has ended is forgotten, one that has not is not", async () => {
   const { open, store, clock, pass } = machine();
   const tasks = await open();
