@@ -79,7 +79,12 @@ export class Tasks {
   /** Reads what a former process left; nothing runs before `begin`. */
   static async open(dir: string, components: TaskComponents): Promise<Tasks> {
     const tasks = new Tasks(dir, components);
-    for (const stored of await readTasks(tasks.#path, components)) tasks.#add(stored);
+    for (const stored of await readTasks(tasks.#path, components)) {
+      tasks.#add(stored);
+      // Its end is written before its file goes.
+      if (stored.state === "cancelled" || stored.state === "failed")
+        await tasks.#removeFile(stored);
+    }
     return tasks;
   }
 

@@ -231,6 +231,28 @@ describe("an export", () => {
     expect(await clock.complete(disk.list("admin/exports"))).toEqual([]);
   });
 
+  test("leaves no file where the node is killed while its cancel waits for a page", async () => {
+    const { open, store, clock, disk, pass } = machine();
+    let page = Promise.resolve();
+    const messages: TaskStore["messages"] = {
+      subscribe: (options) => store.messages.subscribe(options),
+      tail: () => store.messages.tail(),
+      logShards: store.messages.logShards,
+      reachLogs: () => page,
+    };
+    const tasks = await open();
+    tasks.begin({ ...store, messages });
+    const { id } = await clock.complete(tasks.start("export", { filter: "#" }));
+    while (tasks.get(id).done === 0) await pass(1);
+    page = new Promise(() => undefined);
+    await pass(100);
+    void tasks.steer(id, "cancel");
+    await pass(100);
+    disk.crash();
+    expect((await open()).get(id).state).toBe("cancelled");
+    expect(await clock.complete(disk.list("admin/exports"))).toEqual([]);
+  });
+
   test("fails where its database is dropped before it is counted: what it lacks is unknown", async () => {
     const { open, store, clock, until } = machine();
     const { operator } = world.store.inner as LocalStore;
