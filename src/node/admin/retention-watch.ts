@@ -73,8 +73,8 @@ export class RetentionWatch {
       if (layout !== "log" || retention.ageMs === 0) continue;
       const ageUs = retention.ageMs * 1000;
       for (const shard of shards) {
-        for (const { state, toUs } of operator.generations(shard)) {
-          if (state !== "sealed" || toUs === undefined) continue;
+        for (const { state, toUs, heldBy } of operator.generations(shard)) {
+          if (state !== "sealed" || toUs === undefined || heldBy.length > 0) continue;
           // As retention: the wall clock has no say on a time that lies ahead of it.
           const nowUs = toUs > wallUs ? operator.nowUs() : wallUs;
           if (toUs + ageUs * (1 - shareLeft) < nowUs) {

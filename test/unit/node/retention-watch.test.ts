@@ -10,7 +10,7 @@ function world(count: number, aheadUs = 0) {
   const clock = new SimClock();
   const endUs = clock.wallUs() + aheadUs;
   const asked: Array<ReadonlyMap<number, number>> = [];
-  const state = { count };
+  const state = { count, heldBy: [] as string[] };
   const watch = new RetentionWatch(
     {
       operator: {
@@ -19,8 +19,8 @@ function world(count: number, aheadUs = 0) {
           { layout: "log", retention: { ageMs: 10 * dayMs, bytes: 0 }, shards: [1, 2] },
         ],
         generations: (shard: number) => [
-          { state: "sealed", toUs: endUs - dayUs },
-          { state: "sealed", toUs: endUs },
+          { state: "sealed", toUs: endUs - dayUs, heldBy: state.heldBy },
+          { state: "sealed", toUs: endUs, heldBy: state.heldBy },
           { state: "current", toUs: shard === 1 ? undefined : endUs },
         ],
       },
@@ -76,5 +76,16 @@ test("it comes too where commit times are far ahead of the wall clock", async ()
   await pass(7.9 * dayMs);
   expect(watch.alarms()).toEqual([]);
   await pass(0.2 * dayMs);
+  expect(watch.alarms()).toHaveLength(1);
+});
+
+test("what a hold keeps is no cause of it", async () => {
+  const { watch, state, pass } = world(1);
+  await pass(8.1 * dayMs);
+  state.heldBy = ["billing"];
+  await pass(120_000);
+  expect(watch.alarms()).toEqual([]);
+  state.heldBy = [];
+  await pass(120_000);
   expect(watch.alarms()).toHaveLength(1);
 });
