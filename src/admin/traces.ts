@@ -6,7 +6,13 @@
 
 import type { Clock, Logger, Random } from "../base/index.ts";
 import type { TapEvent } from "../broker/index.ts";
-import { matches, parseTopicFilter, splitTopic, topicLimitsHighest } from "../topic/index.ts";
+import {
+  matches,
+  ownWord,
+  parseTopicFilter,
+  splitTopic,
+  topicLimitsHighest,
+} from "../topic/index.ts";
 import type { Trace, TraceLine } from "./contract.ts";
 import { adminErrors } from "./errors.ts";
 import type { TapPort } from "./ports.ts";
@@ -166,7 +172,7 @@ function clipped(value: TapEvent["facts"][string]): TraceLine["facts"][string] {
 }
 
 function clip(text: string): string {
-  return text.length <= textShown ? text : `${text.slice(0, textShown)}...`;
+  return text.length <= textShown ? text : `${ownWord(text.slice(0, textShown))}...`;
 }
 
 function viewOf({ id, spec, startedMs, endsMs, count, lines, unlogged, end }: Live): Trace {

@@ -2,6 +2,7 @@ import { describe, expect, test } from "vitest";
 import { Traces } from "../../../src/admin/traces.ts";
 import { type LogFields, SeededRandom, SimClock, sleep } from "../../../src/base/index.ts";
 import { Tap, type TapEvent } from "../../../src/broker/index.ts";
+import { collectGarbage } from "../../support/garbage.ts";
 
 function world() {
   const clock = new SimClock();
@@ -75,6 +76,19 @@ describe("a trace", () => {
     const { lines, hasMore } = traces.lines(id, 0, 100);
     expect([lines[0]?.number, lines.length, hasMore]).toEqual([201, 100, true]);
     expect(JSON.stringify(lines).length).toBeLessThan(50_000);
+  });
+
+  test("does not hold on to the long text that a line was cut from", () => {
+    const { traces, tap, does } = world();
+    traces.start(tap, { clientId: "a", minutes: 1 });
+    const usedBytes = (): number => {
+      collectGarbage();
+      return process.memoryUsage().heapUsed;
+    };
+    const before = usedBytes();
+    for (let count = 0; count < 500; count++) does("a", Buffer.alloc(60_000, "x").toString());
+    expect(usedBytes() - before).toBeLessThan(5_000_000);
+    expect(traces.list()).toMatchObject([{ lines: 500, linesGone: 0 }]);
   });
 
   test("finds room where an older one has ended, and none while sixteen run", () => {
