@@ -51,6 +51,13 @@ const lookMs = 500;
 async function follow(admin: AdminClient, { id }: Trace, input: CommandInput): Promise<void> {
   const { io } = input;
   const stop = stopSignal(io);
+  let ending: Promise<unknown> | undefined;
+  const end = (): Promise<unknown> => {
+    ending ??= admin.stopTrace({ params: { trace: id } }).catch(() => undefined); // it may be gone
+    return ending;
+  };
+  // At once: while lines come faster than they are read, reading has no end.
+  void stop.asked.then(end);
   let after = 0;
   try {
     for (;;) {
@@ -61,7 +68,7 @@ async function follow(admin: AdminClient, { id }: Trace, input: CommandInput): P
       await Promise.race([sleep(io.clock, lookMs), stop.asked]);
     }
   } finally {
-    await admin.stopTrace({ params: { trace: id } }).catch(() => undefined); // it may be gone
+    await end();
     stop.remove();
   }
 }
