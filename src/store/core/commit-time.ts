@@ -4,7 +4,7 @@
 //
 // `now` is anchored at the wall clock, and no lower than the last time of a shard that joins; then it
 // runs at the monotonic rate. A wall clock that is more than 1 s ahead for 10 s is adopted; one that is
-// more than 1 min behind raises an alarm, and is otherwise left alone: times never go back. Pure: both
+// more than 1 min behind is logged, and is otherwise left alone: times never go back. Pure: both
 // clocks are inputs.
 
 import { assert } from "../../base/index.ts";
