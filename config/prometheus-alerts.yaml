@@ -58,7 +58,7 @@ groups:
           action: Publishers were told. See FlagstoneRefusesMessages and the speed of the disk.
 
       - alert: FlagstoneDamage
-        expr: flagstone_log_gaps > 0
+        expr: flagstone_log_gaps > 0 or increase(flagstone_store_blocks_lost_total[1h]) > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} found damage and set it aside"

@@ -86,7 +86,7 @@ export class Traces {
       silence();
       cancel();
       live.end = undefined;
-      this.#components.logger.info("trace.ended", { trace: live.id, lines: live.count });
+      this.#components.logger.info("trace.stopped", { trace: live.id, lines: live.count });
     };
     this.#traces.set(live.id, live);
     return viewOf(live);

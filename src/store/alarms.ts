@@ -2,6 +2,7 @@
 // shards. An alarm is there for as long as its cause.
 
 import { describeSize } from "../base/index.ts";
+import type { MissingReason } from "./core/missing.ts";
 import type { Databases } from "./databases.ts";
 import type { Groups } from "./groups.ts";
 import type { Hang } from "./hang-watch.ts";
@@ -66,22 +67,24 @@ function volumeAlarms(groups: Groups): Alarm[] {
 function shardAlarms(databases: Databases): Alarm[] {
   return databases.list.flatMap(({ record, shards }) =>
     shards.flatMap(({ shard, log }): Alarm[] => {
-      const damaged = [
-        ...shard.recoveries.map(({ fromUs }) => fromUs),
-        ...(log?.generations.missing ?? [])
-          .filter(({ reason }) => reason === "damaged")
-          .map(({ afterUs }) => afterUs),
-      ];
-      const sinceUs = Math.max(...damaged);
-      if (damaged.length === 0) return [];
+      const missing = log?.generations.missing ?? [];
+      const lastOf = (reason: MissingReason): number =>
+        missing.findLast((span) => span.reason === reason)?.untilUs ?? 0;
+      const lostUs = Math.max(
+        lastOf("damaged"),
+        log?.generations.blockLostUs ?? 0,
+        ...shard.recoveries.map(({ toUs }) => toUs),
+      );
+      // Nobody misses any more what would have been dropped by now.
+      if (lostUs <= lastOf("expired")) return [];
       return [
         {
           name: "data_damaged",
           subject: `shard ${shard.number} of ${record.name}`,
           severity: "warning",
-          sinceMs: Math.round(sinceUs / 1_000),
-          message: `${damaged.length} spans of messages could not be read and were set aside`,
-          help: "Look into the quarantine folder and check the device; readers were told.",
+          sinceMs: Math.round(lostUs / 1_000),
+          message: "some of what was stored could not be read, and is lost",
+          help: "Look into the quarantine folder, check the device, and run `flagstone verify`; readers are told.",
         },
       ];
     }),

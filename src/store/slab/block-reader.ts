@@ -13,6 +13,7 @@ import {
   toError,
 } from "../../base/index.ts";
 import { type FetchBlock, isBlockOf } from "../copies/copy-source.ts";
+import type { MissingReason } from "../core/missing.ts";
 import { type Structure, varyingCount } from "../core/structure.ts";
 import { decodeBlock } from "../layout/block.ts";
 import type { BlockRow } from "../layout/index-row.ts";
@@ -66,13 +67,15 @@ function cacheKey({ serial }: SlabStores, { stream, lastTimeUs }: BlockRow): str
 export class BlockReader {
   readonly counters: Counters<typeof blockReaderCounterHelp>;
   readonly #parts: BlockReaderParts;
+  /** The latest commit time of a block that it has found lost to damage; 0: none. */
+  lostUs = 0;
 
   constructor(parts: BlockReaderParts, counters = createCounters(blockReaderCounterHelp)) {
     this.#parts = parts;
     this.counters = counters;
   }
 
-  /** The same for a replica. Its reads reject with STORE_BLOCK_AWAITED while others do not answer. */
+  /** The same for one shard. At a replica reads reject with STORE_BLOCK_AWAITED if none answers. */
   among(fetchBlock: FetchBlock | undefined): BlockReader {
     return new BlockReader({ ...this.#parts, fetchBlock }, this.counters);
   }
@@ -96,6 +99,16 @@ export class BlockReader {
 
   readUncached(stores: SlabStores, structure: Structure, row: BlockRow): Promise<TtvBatch> {
     return this.#load(stores, structure, row);
+  }
+
+  /** What stands for a block that is gone. */
+  gap(row: BlockRow, reason: MissingReason): LostBatch {
+    if (reason === "damaged") this.noteLost(row.lastTimeUs);
+    return new LostBatch(row, reason);
+  }
+
+  noteLost(timeUs: number): void {
+    this.lostUs = Math.max(this.lostUs, timeUs);
   }
 
   /** Undefined where it is damaged; nobody is asked, and nobody told. */
@@ -128,7 +141,7 @@ export class BlockReader {
     if (given === undefined) {
       this.counters.blocksLost++;
       this.#parts.logger.error("store.block_lost", fields);
-      return new LostBatch(row);
+      return this.gap(row, "damaged");
     }
     this.counters.blocksFetched++;
     this.#parts.logger.warn("store.block_fetched", fields);

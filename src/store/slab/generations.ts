@@ -173,6 +173,11 @@ export class Generations {
     return this.#dropped.sorted;
   }
 
+  /** The latest commit time of a block that was found lost since the start; 0: none. */
+  get blockLostUs(): number {
+    return this.#parts.reader.lostUs;
+  }
+
   /** The slab that was current had lost something: what the log says of its streams is void. */
   get isCurrentLost(): boolean {
     return this.#isCurrentLost;
@@ -453,6 +458,7 @@ export class Generations {
    */
   #noteMended({ number, toUs }: Generation, lost: readonly LostStream[]): SlabPair["settled"] {
     this.#parts.onLost(lost);
+    for (const { untilUs } of lost) this.#parts.reader.noteLost(untilUs);
     this.#trust.lost(number, toUs === undefined);
     if (toUs === undefined) {
       // Its shard begins with a checkpoint; but a replica learns nothing by itself.

@@ -24,7 +24,6 @@ import type { Place } from "../core/place.ts";
 import type { Structure } from "../core/structure.ts";
 import { storeErrors } from "../errors.ts";
 import { type BlockRow, gapOf, lendBlock, unreadableSize } from "../layout/index-row.ts";
-import { LostBatch } from "../layout/lost-batch.ts";
 import { type BlockMemory, OpenBlock, type OpenBlockHint } from "../layout/open-block.ts";
 import type { TtvBatch } from "../layout/ttv-view.ts";
 import { plainRow, type Window, windowsOf } from "../layout/window.ts";
@@ -462,7 +461,7 @@ export class LogSlab implements SlabSource {
 
   read(stream: number, row: BlockRow, wanted: Wanted = "all"): TtvBatch | Promise<TtvBatch> {
     const gap = gapOf(row);
-    if (gap !== undefined) return new LostBatch(row, gap);
+    if (gap !== undefined) return this.#parts.reader.gap(row, gap);
     const loading = this.ready();
     if (loading !== undefined) return loading.then(() => this.read(stream, row, wanted));
     this.#parts.onUsed();
@@ -474,7 +473,7 @@ export class LogSlab implements SlabSource {
   /** Like `read`, for one who looks at everything once: nothing is pushed out of the cache. */
   async readUncached(stream: number, row: BlockRow): Promise<TtvBatch> {
     const gap = gapOf(row);
-    if (gap !== undefined) return new LostBatch(row, gap);
+    if (gap !== undefined) return this.#parts.reader.gap(row, gap);
     await this.ready();
     this.#parts.onUsed();
     return this.#parts.reader.readUncached(this.#parts.stores, this.structureOf(stream), row);

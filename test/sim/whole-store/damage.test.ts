@@ -15,6 +15,8 @@ async function readAll(m: StoreMachine, store: LocalStore, from = 0): Promise<Re
   return reader;
 }
 
+const alarmsOf = ({ operator }: LocalStore): string[] => operator.alarms().map(({ name }) => name);
+
 async function changeBlocks(
   m: StoreMachine,
   change: (value: Buffer, at: number) => Buffer | undefined,
@@ -64,6 +66,7 @@ describe("a block", () => {
     expect(report!.toUs).toBe(times[9]);
     const kept = await m.clock.complete(m.disk.list("data/quarantine"));
     expect(kept).toHaveLength(1);
+    expect(alarmsOf(store)).toEqual(["data_damaged"]);
     expect((await readAll(m, store)).missedReports).toHaveLength(1);
   });
 
@@ -132,6 +135,7 @@ describe("a slab", () => {
       const reader = await readAll(m, store);
       expect(reader.values).toEqual(everything);
       expect(reader.missedReports).toEqual([]);
+      expect(alarmsOf(store)).toEqual([]);
       // The second start begins behind a checkpoint, the third behind a power cut.
       if (start === 1) await m.clock.advance(5_000);
       m.crash();
@@ -155,6 +159,21 @@ describe("a slab", () => {
       await m.clock.advance(5_000);
       m.crash();
     }
+  });
+
+  test("that lost messages is an alarm at each start, until its generation is dropped", async () => {
+    const m = oneShard(4);
+    const lastUs = await threeGenerations(m);
+    m.kv.damage(`${shardDir(m)}/g00000002/blocks`);
+    await readAll(m, (await m.boot()).store);
+    await m.clock.advance(5_000);
+    m.crash();
+    const { store } = await m.boot();
+    await readAll(m, store);
+    await m.clock.complete(store.operator.dropUntil(lastUs[2]!));
+    expect(alarmsOf(store)).toEqual(["data_damaged"]);
+    await m.clock.complete(store.operator.dropUntil(lastUs[3]!));
+    expect(alarmsOf(store)).toEqual([]);
   });
 
   test("that was sealed and lost everything tells its readers how many are gone", async () => {
@@ -494,6 +513,7 @@ describe("the log", () => {
     const late = await readAll(m, next.store);
     expect(late.values).toEqual([0, 1, 2, 3, 5, 6, 7, 8, 9].map((n) => `v${n}.`).concat("again"));
     expect(late.missedReports).toMatchObject([span]);
+    expect(alarmsOf(next.store)).toEqual(["data_damaged"]);
     await put(m, next.store, "t4/y", "after");
     expect(m.events.filter(({ event }) => event === "store.entries_lost")).toHaveLength(1);
   });

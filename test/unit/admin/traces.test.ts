@@ -64,7 +64,7 @@ describe("a trace", () => {
     expect(traces.stop(long.id)).toMatchObject({ state: "ended", lines: 1 });
     traces.stop(short.id);
     expect(tap.watchesClient("a")).toBe(false);
-    expect(logged.filter(({ event }) => event === "trace.ended")).toHaveLength(2);
+    expect(logged.filter(({ event }) => event === "trace.stopped")).toHaveLength(2);
   });
 
   test("keeps the newest lines, short ones, and tells how many it left out", () => {
