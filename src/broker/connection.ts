@@ -336,10 +336,9 @@ export class ClientConnection
 
   /** Undefined: it has ended while it waited, and so takes nothing over and discards nothing. */
   async #openSession(request: ConnectRequest): Promise<Opened | undefined> {
-    const [core, output, parts] = [this.#core, this.#output, this.#parts];
+    const [core, output, parts, tap] = [this.#core, this.#output, this.#parts, this.#tap];
     const { rights, clock, counters, sessions, path, settings } = parts;
     const device = deviceProfileOf(settings.devices, this.client.clientId);
-    const tap = this.#tap;
     const own = new ClientLink({ core, output, owner: this, rights, clock, counters, device, tap });
     this.#hooks = createClientHooks(this.#parts, this);
     const link = this.#hooks?.linkOf(own) ?? own;
@@ -377,6 +376,7 @@ export class ClientConnection
     this.#tap.connected(sessionPresent, session.durable);
     this.#transport.admitted?.();
     const properties = answerProperties(this.#core.connectPacket, request, data);
+    this.#ticket.accepted(this.client, this.#nowMs());
     this.#reading.awaitDebts();
     const unread = this.#core.acceptConnect({ sessionPresent, properties }, this.#reading.markMs());
     if (unread !== undefined) this.#reading.putBack(unread);

@@ -3,9 +3,11 @@
 // and a close, and leaves nothing but a count.
 //
 // An address is remembered while it has connections, or for its rate; those remembered for nothing but
-// a rate are bounded, and the one not seen longest is forgotten.
+// a rate are bounded, and the one not seen longest is forgotten. So are the rates that a listener
+// gives each client, which its next connection goes on with.
 
 import { createLru, type Lru } from "../../base/index.ts";
+import type { Client } from "../access.ts";
 import type { BrokerCounters } from "../counters.ts";
 import type { ListenerTerms } from "../listener-terms.ts";
 import type { BrokerSettings } from "../settings.ts";
@@ -31,6 +33,8 @@ export interface Ticket {
   readonly traffic: Traffic;
   /** It has logged in, or was refused: limits before that no longer count it. */
   decided(): void;
+  /** It has its session: what this client has spent of its listener's rates stays spent. */
+  accepted(client: Client, nowMs: number): void;
   closed(): void;
 }
 
@@ -52,17 +56,46 @@ class Address {
 
 type Leave = (listener: string, address: Address | undefined) => void;
 
+/** Of one connection, at a listener that has any. */
+class OwnRates {
+  readonly messages: Rate | undefined;
+  readonly bytes: Rate | undefined;
+  readonly #latest: Lru<OwnRates>;
+
+  constructor(limits: ListenerTerms["limits"], latest: Lru<OwnRates>, nowMs: number) {
+    this.messages = createRate(limits.messagesPerS, nowMs);
+    this.bytes = createRate(limits.bytesPerS, nowMs);
+    this.#latest = latest;
+  }
+
+  /** They go on from those that were last known by `key`, and take their place. */
+  succeed(key: string, nowMs: number): void {
+    const former = this.#latest.get(key);
+    if (former?.messages !== undefined) this.messages?.inherit(former.messages, nowMs);
+    if (former?.bytes !== undefined) this.bytes?.inherit(former.bytes, nowMs);
+    this.#latest.set(key, this);
+  }
+}
+
 class Admitted implements Ticket {
   readonly traffic: Traffic;
   readonly #listener: string;
   readonly #address: Address | undefined;
+  readonly #own: OwnRates | undefined;
   readonly #leave: Leave;
   #isDecided = false;
 
-  constructor(traffic: Traffic, listener: string, address: Address | undefined, leave: Leave) {
+  constructor(
+    traffic: Traffic,
+    listener: string,
+    address: Address | undefined,
+    own: OwnRates | undefined,
+    leave: Leave,
+  ) {
     this.traffic = traffic;
     this.#listener = listener;
     this.#address = address;
+    this.#own = own;
     this.#leave = leave;
   }
 
@@ -72,6 +105,11 @@ class Admitted implements Ticket {
     if (this.#address !== undefined) this.#address.undecided--;
   }
 
+  accepted({ user, clientId }: Client, nowMs: number): void {
+    // With the user: nobody leaves a debt to another's client id.
+    this.#own?.succeed(JSON.stringify([this.#listener, user, clientId]), nowMs);
+  }
+
   closed(): void {
     this.decided();
     this.#leave(this.#listener, this.#address);
@@ -79,6 +117,8 @@ class Admitted implements Ticket {
 }
 
 const ratesMax = 100_000;
+/** A client counts once more among them for so many characters of its names. */
+const namesLengthPerRate = 128;
 const unlimited = new Traffic([], []);
 
 export class Admission {
@@ -89,6 +129,9 @@ export class Admission {
   /** Those without a connection, for what they owe their rates of messages and bytes. */
   readonly #absent: Lru<Address> = createLru<Address>(ratesMax, () => 1);
   readonly #addressRates: Lru<Rate> = createLru<Rate>(ratesMax, () => 1);
+  readonly #clientRates = createLru<OwnRates>(ratesMax, (_, key) =>
+    Math.ceil(key.length / namesLengthPerRate),
+  );
   readonly #listenerCounts = new Map<string, number>();
   readonly #listenerRates = new Map<string, Rate>();
   readonly #rate: Rate | undefined;
@@ -183,11 +226,12 @@ export class Admission {
       address.connections++;
       address.undecided++;
     }
-    const { messagesPerS, bytesPerS } = limits;
-    const messages = [createRate(messagesPerS, nowMs), address?.messages, this.#messages];
-    const bytes = [createRate(bytesPerS, nowMs), address?.bytes, this.#bytes];
+    const hasOwn = Number.isFinite(limits.messagesPerS) || Number.isFinite(limits.bytesPerS);
+    const own = hasOwn ? new OwnRates(limits, this.#clientRates, nowMs) : undefined;
+    const messages = [own?.messages, address?.messages, this.#messages];
+    const bytes = [own?.bytes, address?.bytes, this.#bytes];
     const traffic = new Traffic(messages, bytes);
-    return new Admitted(traffic.isLimited ? traffic : unlimited, name, address, this.#leave);
+    return new Admitted(traffic.isLimited ? traffic : unlimited, name, address, own, this.#leave);
   }
 
   readonly #leave: Leave = (listener, address) => {

@@ -37,6 +37,12 @@ export class Rate {
     return this.#tokens >= 1 ? 0 : Math.ceil((1 - this.#tokens) / this.#perMs);
   }
 
+  /** What `former`, a rate like this one, has spent is spent here too. */
+  inherit(former: Rate, nowMs: number): void {
+    former.#refill(nowMs);
+    this.charge(former.#burst - former.#tokens, nowMs);
+  }
+
   #refill(nowMs: number): void {
     const gained = Math.max(0, nowMs - this.#atMs) * this.#perMs;
     this.#tokens = Math.min(this.#burst, this.#tokens + gained);

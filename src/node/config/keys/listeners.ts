@@ -121,7 +121,7 @@ export const listeners = named(
       zero: "no_limit",
     }),
     messageRate: count({
-      doc: "PUBLISHes of each of its connections in a second. Beyond: not read for a while.",
+      doc: "PUBLISHes of each of its clients in a second. Beyond: not read for a while.",
       reload: "restart",
       fallback: "0",
       min: 1,
@@ -129,7 +129,7 @@ export const listeners = named(
       zero: "no_limit",
     }),
     byteRate: size({
-      doc: "Bytes of each of its connections in a second. Beyond: not read for a while.",
+      doc: "Bytes of each of its clients in a second. Beyond: not read for a while.",
       reload: "restart",
       fallback: "0",
       min: kib,
