@@ -74,6 +74,8 @@ export class ClientConnection
     ReadingOwner
 {
   client: Client = nobody;
+  /** PUBLISHes since the last charge to the rates. */
+  published = 0;
   readonly remote: string;
   readonly answers: PublishAnswers;
   readonly #parts: ConnectionParts;
@@ -89,8 +91,6 @@ export class ClientConnection
   #accepted: AcceptedClient | undefined;
   #login: Login | undefined;
   #hooks: ClientHooks | undefined;
-  /** PUBLISHes since the last charge to the rates. */
-  #published = 0;
   #isPaced = false;
   #takesPublishes = true;
   /** The broker ends it, and lets the session stay. */
@@ -244,8 +244,8 @@ export class ClientConnection
 
   #endRead(readBytes: number): void {
     this.#accepted?.flush();
-    this.#reading.charge(this.#published, readBytes);
-    this.#published = 0;
+    this.#reading.charge(this.published, readBytes);
+    this.published = 0;
   }
 
   wantsBreak(): boolean {
@@ -418,7 +418,7 @@ export class ClientConnection
   onPublish(publish: InboundPublish, token: AckToken): void {
     const { counters, path, rights } = this.#parts;
     const { qos, topic } = publish;
-    this.#published++;
+    this.published++;
     this.#reading.spendPublish(publish);
     this.#tap.publish(publish);
     if (qos === 0) counters.publishesQos0++;
@@ -451,7 +451,7 @@ export class ClientConnection
     const { counters, path } = this.#parts;
     if (!path.mayPublish(this.client, run.topic.text)) return false;
     if (this.#accepted?.queue.publishRun(run) !== true) return false;
-    this.#published += run.count;
+    this.published += run.count;
     if (run.qos === 0) counters.publishesQos0 += run.count;
     else if (run.qos === 1) counters.publishesQos1 += run.count;
     else counters.publishesQos2 += run.count;

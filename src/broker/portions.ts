@@ -17,6 +17,18 @@ import type { BrokerCounters } from "./counters.ts";
 export const portionBytesMax = 64 * 1024;
 /** The acks of a window of 1,000 are never cut. */
 export const portionBytesMin = 4 * 1024;
+
+/** What packets cost a portion beyond their bytes. */
+export const costs = {
+  /** Between two breaks: an alias of three bytes may stand for a topic of kilobytes. */
+  max: 1024 * 1024,
+  /** 256 filters between two breaks. */
+  filter: 4 * 1024,
+  /** Each is an entry of the log by itself. */
+  retained: 1024,
+  /** Sixteen of a client that is blocked: each waits as 600 bytes of objects, the rest as it came. */
+  held: 64 * 1024,
+} as const;
 /** Among those in line; of small messages about a turn's. */
 const sharedBytes = 32 * 1024;
 /** A quarter of a reader's window, in messages and bytes. */

@@ -54,6 +54,8 @@ type Accepted = Pick<RoundClient, "idle"> & {
 export interface ReadingOwner {
   readonly client: Client;
   readonly accepted: Accepted | undefined;
+  /** PUBLISHes of the read that is under way. */
+  readonly published: number;
   hasEnded(): boolean;
   /** Returns how many of them it has read: all, but for a break or a PUBLISH that has to wait. */
   read(bytes: Buffer): number;

@@ -26,21 +26,13 @@ import type { Heard } from "./hearings.ts";
 import type { Sender } from "./inbound-total.ts";
 import type { Intake, IntakeClient } from "./intake.ts";
 import { PacketPart } from "./packet-part.ts";
-import { headOf, type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
+import { costs, headOf, type PortionWaiter, portionBytesMax, portionBytesMin } from "./portions.ts";
 import { ReadTime } from "./read-time.ts";
 import type { ReadingOwner, ReadingParts, SharedReading } from "./reading-parts.ts";
 import type { RoundClient, Rounds } from "./rounds.ts";
 import type { RequestKind } from "./subscribe-path.ts";
 import type { Uploads } from "./uploads.ts";
 
-/** Between two breaks: an alias of three bytes may stand for a topic of kilobytes. */
-const costMax = 1024 * 1024;
-/** 256 filters between two breaks. */
-const filterCost = 4 * 1024;
-/** Each is an entry of the log by itself. */
-const retainedCost = 1024;
-/** Sixteen of a client that is blocked: each waits as 600 bytes of objects, the rest as it came. */
-const heldCost = costMax / 16;
 /** In one turn of the intake: a gateway has more than a device. A larger packet is an upload. */
 const burstBytesMax = 512 * 1024;
 /** Each is an object, however few bytes it has. */
@@ -137,7 +129,7 @@ export class Reading
 
   /** Nothing more is to be read in this turn. */
   #isSpent(): boolean {
-    return this.#cost >= costMax || this.#isOverTime();
+    return this.#cost >= costs.max || this.#isOverTime();
   }
 
   #isOverTime(): boolean {
@@ -148,8 +140,8 @@ export class Reading
   spendPublish({ topic, aliasOffset, aliasedBytes, retain }: InboundPublish): void {
     this.#aliasedBytes += aliasedBytes;
     if (aliasOffset > 0) this.#cost += topic.length;
-    if (retain) this.#cost += retainedCost;
-    if (this.#owner.accepted?.isBlocked) this.#cost += heldCost;
+    if (retain) this.#cost += costs.retained;
+    if (this.#owner.accepted?.isBlocked) this.#cost += costs.held;
   }
 
   /** The time, from which on it is charged. */
@@ -165,12 +157,12 @@ export class Reading
 
   /** Where they have blocked the client, the portion ends with them. */
   spendFilters(count: number): void {
-    this.#cost += this.#owner.accepted?.isBlocked ? costMax : count * filterCost;
+    this.#cost += this.#owner.accepted?.isBlocked ? costs.max : count * costs.filter;
   }
 
   admit(publish: InboundPublish): boolean {
     // What came with CONNECT is behind no pause of the transport.
-    if (this.#isTooFast) return false;
+    if (this.#isTooFast || this.#owner.published >= this.#parts.traffic.messagesMax) return false;
     const { rounds, intake } = this.#shared;
     const { topic, qos, retain } = publish;
     if (this.#owner.accepted?.admitPublish(topic) === false) {
@@ -205,7 +197,9 @@ export class Reading
   }
 
   admitRun(run: PublishRun): number {
-    if (this.#isTooFast || !this.admitOther()) return 0;
+    const room = this.#parts.traffic.messagesMax - this.#owner.published;
+    if (this.#isTooFast || room <= 0 || !this.admitOther()) return 0;
+    if (run.count > room) run.cut(room);
     const { rounds, intake } = this.#shared;
     if (intake.isWatched) this.#wasStored = intake.isStored(run.topic, run.qos);
     const count = rounds.admitRun(this, run);
@@ -357,7 +351,13 @@ export class Reading
     const { portions } = this.#shared;
     const passes = portions.isShort && bytes.length <= portionBytesMax && this.#passesLine(bytes);
     const bytesMax = passes ? bytes.length : portions.allow(bytes.length);
-    return bytesMax === 0 ? 0 : this.#owner.read(headOf(bytes, bytesMax));
+    return bytesMax === 0 ? 0 : this.#read(bytes, bytesMax);
+  }
+
+  /** No rate slows a login down, so none cuts it up. */
+  #read(bytes: Buffer, bytesMax: number): number {
+    const shareBytes = this.#owner.accepted === undefined ? bytesMax : this.#parts.traffic.bytesMax;
+    return this.#owner.read(headOf(bytes, Math.min(bytesMax, shareBytes)));
   }
 
   /** Who makes more room in windows than it takes, and a little that takes none. */
@@ -477,7 +477,7 @@ export class Reading
     const mayGoOn = mayRead && hasUnread && this.#awaited === undefined;
     const mayClose = this.#close !== undefined && this.#isAllRead();
     // Left spent, it would put off its next read: a DISCONNECT, to a turn whose share it is not in.
-    if (mayGoOn || mayClose || this.#cost >= costMax) this.#planTurn();
+    if (mayGoOn || mayClose || this.#cost >= costs.max) this.#planTurn();
     if ((mayRead && (hasUnread || !this.isHolding)) || this.#isInLine) this.onReadable?.();
     const isMuch = this.#isMuch();
     this.#mayHideAcks ||= isMuch || this.#isFlood();
@@ -586,7 +586,7 @@ export class Reading
       // It stays in its place meanwhile: what the transport brings must come behind it.
       const bytes = unread[0];
       if (bytes === undefined || this.#joinIntake(bytes)) break;
-      const readBytes = this.#owner.read(headOf(bytes, left));
+      const readBytes = this.#read(bytes, left);
       left -= readBytes;
       if (readBytes === bytes.length || this.#owner.hasEnded()) unread.shift();
       else unread[0] = bytes.subarray(readBytes);

@@ -228,8 +228,8 @@ export class Admission {
     }
     const hasOwn = Number.isFinite(limits.messagesPerS) || Number.isFinite(limits.bytesPerS);
     const own = hasOwn ? new OwnRates(limits, this.#clientRates, nowMs) : undefined;
-    const messages = [own?.messages, address?.messages, this.#messages];
-    const bytes = [own?.bytes, address?.bytes, this.#bytes];
+    const messages = [own?.messages, address?.messages, this.#messages] as const;
+    const bytes = [own?.bytes, address?.bytes, this.#bytes] as const;
     const traffic = new Traffic(messages, bytes);
     return new Admitted(traffic.isLimited ? traffic : unlimited, name, address, own, this.#leave);
   }

@@ -1,6 +1,10 @@
 // A rate as a bucket of tokens that may go into debt: what has come is always taken, and whoever
 // brought it waits until the debt is paid. So no message is refused for its rate, and a large one
-// passes like many small ones.
+// passes like many small ones. Others wait for the debt of a shared rate too, so one read takes
+// little of that.
+
+/** Of a shared rate one read takes so many milliseconds' worth: what a client costs the others. */
+const shareMs = 100;
 
 export class Rate {
   readonly #perMs: number;
@@ -14,6 +18,11 @@ export class Rate {
     this.#burst = Math.max(1, perS);
     this.#tokens = this.#burst;
     this.#atMs = nowMs;
+  }
+
+  /** What one read may take where others share it; 1 at least. */
+  get share(): number {
+    return Math.ceil(this.#perMs * shareMs);
   }
 
   /** Takes tokens; the result is how long to wait before more is taken, 0 for not at all. */
@@ -55,14 +64,21 @@ export function createRate(perS: number, nowMs: number): Rate | undefined {
   return Number.isFinite(perS) ? new Rate(perS, nowMs) : undefined;
 }
 
+type Rates = readonly [own?: Rate | undefined, ...shared: Array<Rate | undefined>];
+
 /** What a client's traffic is charged to: its own rates, its address's, the broker's. */
 export class Traffic {
   readonly isLimited: boolean;
+  /** Of one read; infinite where no rate is shared. */
+  readonly messagesMax: number;
+  readonly bytesMax: number;
   readonly #messages: readonly Rate[];
   readonly #bytes: readonly Rate[];
   #paidBytes = 0;
 
-  constructor(messages: ReadonlyArray<Rate | undefined>, bytes: ReadonlyArray<Rate | undefined>) {
+  constructor(messages: Rates, bytes: Rates) {
+    this.messagesMax = leastShare(messages);
+    this.bytesMax = leastShare(bytes);
     this.#messages = messages.filter((rate) => rate !== undefined);
     this.#bytes = bytes.filter((rate) => rate !== undefined);
     this.isLimited = this.#messages.length + this.#bytes.length > 0;
@@ -85,6 +101,12 @@ export class Traffic {
   owedMs(nowMs: number): number {
     return Math.max(chargeAll(this.#bytes, 0, nowMs), chargeAll(this.#messages, 0, nowMs));
   }
+}
+
+function leastShare(rates: Rates): number {
+  let least = Infinity;
+  for (let at = 1; at < rates.length; at++) least = Math.min(least, rates[at]?.share ?? least);
+  return least;
 }
 
 /** The longest wait. */

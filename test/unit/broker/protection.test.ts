@@ -140,8 +140,14 @@ describe("rates", () => {
     "the time for a login is not spent waiting for what others have sent: %j",
     async (settings) => {
       const world = await BrokerWorld.start({ settings, isWhole: true });
-      const p = await world.connect("p");
-      p.say(...Array.from({ length: 200 }, () => publishing("t", "x", { qos: 0 })));
+      const message = publishing("t", "x", { qos: 0 });
+      if ("bytesPerS" in settings) {
+        (await world.dial()).say(connecting("p"), ...Array.from({ length: 200 }, () => message));
+      } else {
+        const crowd: RawMqtt[] = [];
+        for (let n = 0; n < 200; n++) crowd.push(await world.connect(`p${n}`));
+        for (const p of crowd) p.say(message);
+      }
       await world.advance(10);
       const late = await world.dial();
       const bytes = late.encode(connecting("late"));
