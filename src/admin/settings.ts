@@ -6,6 +6,7 @@ export type PublishLimits = {
   readonly topicLevelsMax: number;
   readonly userPropertiesMax: number;
   readonly refuseControlCharacters: boolean;
+  readonly maximumQos: number;
   readonly retainAvailable: boolean;
 };
 

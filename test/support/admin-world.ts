@@ -49,7 +49,7 @@ export const adminSettings: AdminSettings = {
   auditBytesMax: 64 * 1024,
   publishLimits: {
     ...{ maxPacketSizeBytes: 1024 * 1024, topicLevelsMax: 128, userPropertiesMax: 64 },
-    ...{ refuseControlCharacters: false, retainAvailable: true },
+    ...{ refuseControlCharacters: false, maximumQos: 2, retainAvailable: true },
   },
 };
 

@@ -130,6 +130,7 @@ function checkLimits(message: OutgoingMessage, limits: PublishLimits): void {
     userPropertiesMax: userProperties.length > limits.userPropertiesMax,
     refuseControlCharacters:
       limits.refuseControlCharacters && texts.some((text) => /\p{Cc}/u.test(text)),
+    maximumQos: message.qos > limits.maximumQos,
     retainAvailable: message.retain && !limits.retainAvailable,
   };
   const [key] = Object.entries(isBeyond).find(([, is]) => is) ?? [];

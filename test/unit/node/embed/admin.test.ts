@@ -36,7 +36,7 @@ test("no secret of a broker in memory follows from its seed", async () => {
 test("the key of a user publishes within the limits of clients; an operator is not bound", async () => {
   const mqtt = {
     ...{ refuseControlCharacters: true, retainAvailable: false, topicLevelsMax: 3 },
-    ...{ maxPacketSize: "64KiB", userPropertiesMax: 1 },
+    ...{ maxPacketSize: "64KiB", userPropertiesMax: 1, maximumQos: 1 },
   };
   const broker = await openBroker({ settings: { admin, mqtt } });
   const operator = askerOf(broker);
@@ -51,6 +51,7 @@ test("the key of a user publishes within the limits of clients; an operator is n
     { userProperties: [["k", "\u0001"]] },
     { userProperties: [pair, pair] },
     { retain: true },
+    { qos: 2 },
     { payload: "x".repeat(64 * 1024) },
   ]) {
     const body = { topic: "a", ...beyond };
