@@ -21,6 +21,11 @@ type Secure = tls.TLSSocket & { readonly _parent?: object };
 
 /** The broker cuts whoever has not logged in; this bound is only for what it does not know of. */
 const handshakeTimeoutMs = 120_000;
+/**
+ * A ticket holds only the client's own certificate, and each resumption renews it. So all tickets end
+ * this often: it bounds how long a client outlasts its authorities, for one full handshake.
+ */
+const ticketsMsMax = 3_600_000;
 /** Of a connection in a second; a KeyUpdate of TLS 1.3 makes one or two. */
 const newKeysMax = 64;
 /** A record: type u8 | version u16 | length u16 | so many bytes (RFC 8446, 5.1). */
@@ -34,10 +39,13 @@ export class TlsDoor {
   readonly #bySocket = new WeakMap<object, Handshake>();
   readonly #strangers = new Strangers();
   readonly #hellos = new Hellos(isPartOfHello);
+  #material: TlsMaterial;
+  #ticketsSinceMs = systemClock.elapsedMs();
 
   /** @throws NETWORK_TLS_INVALID. */
   constructor(rules: TlsRules) {
     this.#rules = rules;
+    this.#material = rules.material;
     checkMaterial(rules.material);
     const { clientCertificate } = rules;
     this.#server = tls.createServer({
@@ -80,6 +88,8 @@ export class TlsDoor {
   }
 
   #begin(socket: net.Socket, handshake: Handshake): void {
+    const hasOldTickets = systemClock.elapsedMs() - this.#ticketsSinceMs >= ticketsMsMax;
+    if (hasOldTickets && this.#rules.clientCertificate !== "none") this.#use(this.#material);
     const key = endsOf(socket);
     this.#waiting.set(key, handshake);
     this.#bySocket.set(socket, handshake);
@@ -99,7 +109,14 @@ export class TlsDoor {
   /** @throws NETWORK_TLS_INVALID, and nothing has changed. */
   setMaterial(material: TlsMaterial): void {
     checkMaterial(material);
+    this.#use(material);
+  }
+
+  /** A context has keys of its own for tickets; a handshake under way stays with the old one. */
+  #use(material: TlsMaterial): void {
     this.#server.setSecureContext(contextOf(this.#rules, material));
+    this.#material = material;
+    this.#ticketsSinceMs = systemClock.elapsedMs();
   }
 
   #take(socket: net.Socket): Handshake | undefined {
