@@ -137,6 +137,8 @@ export class Login {
           this.#owner.answerAuth(reason.continueAuthentication, step.data);
         } else if (step.kind === "done") {
           this.#finish({ kind: "in", identity: step.identity, data: step.data });
+        } else if (step.kind === "unavailable") {
+          this.#refuse(reason.serverUnavailable, step.why);
         } else {
           const isHeld = step.kind === "held";
           this.#refuse(isHeld ? reason.connectionRateExceeded : reason.notAuthorized, step.why);

@@ -1,11 +1,15 @@
 // The methods of a listener in their order. The first that allows or denies decides; when all ignore
 // a login it is refused. Nothing that fails lets anybody in.
+//
+// An exchange that has a place in the chain keeps that order: the methods before it are asked as for
+// a CONNECT with its user's name and no password. Whoever gets in has finished the exchange too.
 
 import type {
   AuthMethod,
   AuthPort,
   Exchange,
   ExchangeMethod,
+  ExchangeStep,
   Identity,
   LoginRequest,
   Verdict,
@@ -21,11 +25,31 @@ export class AuthChain implements AuthPort {
   }
 
   authenticate(request: LoginRequest): Verdict | Promise<Verdict> {
-    return this.#ask(request, 0);
+    return ask(this.#methods, request, 0, unknown);
   }
 
-  begin(method: string, request: LoginRequest): Exchange | undefined {
-    return this.#exchanges.get(method)?.begin(request);
+  begin(name: string, request: LoginRequest): Exchange | undefined {
+    const method = this.#exchanges.get(name);
+    if (method?.placeOf === undefined) return method?.begin(request);
+    const exchange = method.begin(request);
+    let user: string | undefined;
+    const note = (step: ExchangeStep): ExchangeStep => {
+      if (step.kind === "continue") user = step.user;
+      return step;
+    };
+    return {
+      step: (data) => {
+        if (user === undefined) return andThen(exchange.step(data), note);
+        const place = method.placeOf?.(user);
+        const index = this.#methods.findIndex((one) => one.name === place);
+        const before = this.#methods.slice(0, Math.max(0, index));
+        const named = { ...request, userName: user, password: undefined };
+        // Before the proof is looked at: the time of a refusal must not tell a right guess.
+        return andThen(ask(before, named, 0, ignored), (verdict) =>
+          stepBehind(verdict, exchange, data),
+        );
+      },
+    };
   }
 
   isCurrent(identity: Identity): boolean {
@@ -35,20 +59,50 @@ export class AuthChain implements AuthPort {
     if (method === undefined) return false;
     return method.isCurrent?.(identity) ?? true;
   }
+}
 
-  // Without a promise where no method needs one: anonymous logins are the hot way.
-  #ask(request: LoginRequest, from: number): Verdict | Promise<Verdict> {
-    for (let at = from; at < this.#methods.length; at++) {
-      const verdict = (this.#methods[at] as AuthMethod).authenticate(request);
-      if (verdict instanceof Promise) {
-        return verdict.then((found) =>
-          found.kind === "ignore" ? this.#ask(request, at + 1) : found,
-        );
-      }
-      if (verdict.kind !== "ignore") return verdict;
+const ignored: Verdict = { kind: "ignore" };
+const unknown: Verdict = { kind: "deny", why: "no method knows this client" };
+
+// Without a promise where no method needs one: anonymous logins are the hot way.
+function ask(
+  methods: readonly AuthMethod[],
+  request: LoginRequest,
+  from: number,
+  otherwise: Verdict,
+): Verdict | Promise<Verdict> {
+  for (let at = from; at < methods.length; at++) {
+    const verdict = (methods[at] as AuthMethod).authenticate(request);
+    if (verdict instanceof Promise) {
+      return verdict.then((found) =>
+        found.kind === "ignore" ? ask(methods, request, at + 1, otherwise) : found,
+      );
     }
-    return { kind: "deny", why: "no method knows this client" };
+    if (verdict.kind !== "ignore") return verdict;
   }
+  return otherwise;
+}
+
+/** `verdict`: of the methods before the exchange. */
+function stepBehind(
+  verdict: Verdict,
+  exchange: Exchange,
+  data: Buffer | undefined,
+): ExchangeStep | Promise<ExchangeStep> {
+  if (verdict.kind === "ignore") return exchange.step(data);
+  if (verdict.kind === "deny") return { kind: "failed", why: verdict.why };
+  if (verdict.kind !== "allow") return verdict;
+  return andThen(exchange.step(data), (step) =>
+    step.kind === "done" ? { ...step, identity: verdict.identity } : step,
+  );
+}
+
+/** Goes on at once with what is there, later with what is to come. */
+export function andThen<T, R>(
+  value: T | Promise<T>,
+  next: (value: T) => R | Promise<R>,
+): R | Promise<R> {
+  return value instanceof Promise ? value.then(next) : next(value);
 }
 
 /** Lets everybody in without a name. Credentials are not looked at. */

@@ -51,6 +51,7 @@ export type ExchangeStep =
   | { readonly kind: "continue"; readonly data: Buffer; readonly user?: string }
   | { readonly kind: "done"; readonly identity: Identity; readonly data: Buffer | undefined }
   | { readonly kind: "failed"; readonly why: string }
+  | { readonly kind: "unavailable"; readonly why: string }
   | { readonly kind: "held"; readonly why: string };
 
 /** One run of an exchange. `step` is called once for each AUTH of the client, one at a time. */
@@ -63,6 +64,8 @@ export interface ExchangeMethod {
   /** As in the Authentication Method of CONNECT. */
   readonly name: string;
   begin(request: LoginRequest): Exchange;
+  /** The method of the chain in whose place it judges this user. Default: it has no place there. */
+  placeOf?(user: string): string | undefined;
   isCurrent?(identity: Identity): boolean;
 }
 

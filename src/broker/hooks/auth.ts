@@ -1,6 +1,7 @@
 // The hooks `preConnect` and `authenticate` in front of what a listener asks: refused before anybody
 // looks at credentials, let in by a hook, or left to the listener's own methods.
 
+import { andThen } from "../auth/chain.ts";
 import type {
   AuthPort,
   Exchange,
@@ -25,9 +26,9 @@ export class HookedAuth implements AuthPort {
 
   authenticate(request: LoginRequest): Verdict | Promise<Verdict> {
     const login = loginOf(request);
-    return then(this.#hooks.preConnect(login), (before) => {
+    return andThen(this.#hooks.preConnect(login), (before) => {
       if ("refusal" in before) return refusalVerdict(before);
-      return then(this.#hooks.authenticate(login), (decided) => this.#judge(request, decided));
+      return andThen(this.#hooks.authenticate(login), (decided) => this.#judge(request, decided));
     });
   }
 
@@ -39,7 +40,7 @@ export class HookedAuth implements AuthPort {
       step: (data) => {
         if (!isFirst) return exchange.step(data);
         isFirst = false;
-        return then(
+        return andThen(
           this.#hooks.preConnect(loginOf(request)),
           (before): ExchangeStep | Promise<ExchangeStep> =>
             "refusal" in before
@@ -71,9 +72,4 @@ function refusalVerdict({ refusal }: { readonly refusal: "refused" | "failed" })
   return refusal === "refused"
     ? { kind: "deny", why: "a hook refused it" }
     : { kind: "unavailable", why: "a hook failed" };
-}
-
-/** Goes on at once with what is there, later with what is to come. */
-function then<T, R>(value: T | Promise<T>, next: (value: T) => R | Promise<R>): R | Promise<R> {
-  return value instanceof Promise ? value.then(next) : next(value);
 }

@@ -293,8 +293,14 @@ export class Security {
     const isAlone = names.length === 1;
     const tables = names.map((name) => this.#usersOf(name)).filter((users) => users !== undefined);
     const { random, exchanges = [] } = this.#components;
+    // A name that nobody has goes as far as the last table, as it would with a password.
+    const placeOf = (user: string) =>
+      names.find((name) => this.#usersOf(name)?.find(user) !== undefined) ??
+      names.findLast((name) => this.#usersOf(name) !== undefined);
     const scram =
-      tables.length === 0 ? [] : [scramMethod(firstOf(tables), random, this.#ownDecoyKey())];
+      tables.length === 0
+        ? []
+        : [{ ...scramMethod(firstOf(tables), random, this.#ownDecoyKey()), placeOf }];
     return new AuthChain(
       names.map((name) => this.#method(name, isAlone)),
       [...scram, ...exchanges],
