@@ -6,6 +6,7 @@ import type { Readable } from "node:stream";
 import type { ReadStream } from "node:tty";
 import type { Io } from "./command.ts";
 import { cliErrors } from "./errors.ts";
+import { beforeSignalEnds } from "./stop-signal.ts";
 
 const passwordBytesMax = 1024;
 const key = {
@@ -60,6 +61,7 @@ async function askTwice(terminal: ReadStream, io: Io): Promise<Buffer> {
     }
     throw cliErrors.usage({ reason: "no password was typed" });
   };
+  using _signals = beforeSignalEnds(io, () => terminal.setRawMode(false));
   terminal.setRawMode(true);
   try {
     const password = await ask("password: ");
@@ -70,8 +72,15 @@ async function askTwice(terminal: ReadStream, io: Io): Promise<Buffer> {
   }
 }
 
+/** CRLF, as it is pasted or sent by a serial console, is one key. */
 async function* keysOf(terminal: Readable): AsyncGenerator<number> {
-  for await (const chunk of terminal) yield* Buffer.from(chunk);
+  let before: number | undefined;
+  for await (const chunk of terminal) {
+    for (const byte of Buffer.from(chunk)) {
+      if (byte !== key.lineFeed || before !== key.enter) yield byte;
+      before = byte;
+    }
+  }
 }
 
 async function typedLine(keys: AsyncIterator<number>): Promise<Buffer | "ended" | "interrupted"> {

@@ -2,6 +2,7 @@
 // emitted by the test, time is simulated.
 
 import { EventEmitter } from "node:events";
+import { constants } from "node:os";
 import { Readable } from "node:stream";
 import { SimClock } from "../../src/base/index.ts";
 import type { Io } from "../../src/cli/command.ts";
@@ -50,7 +51,7 @@ export function createFakeIo(
     },
     outliveReader: () => undefined,
     error: (text) => error.push(text),
-    endBy: (signal) => exits.push(signal === "SIGINT" ? 130 : 143),
+    endBy: (signal) => exits.push(128 + constants.signals[signal]),
     killNow: () => exits.push(137),
     stdout: () => Buffer.concat(out).toString(),
     stdoutBytes: () => Buffer.concat(out),

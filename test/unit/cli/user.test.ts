@@ -215,3 +215,30 @@ test.each([
     expect(readdirSync(folder)).toEqual([]);
   }),
 );
+
+test("CRLF at a terminal ends one line, not two", () =>
+  withTemporaryFolder(async (folder) => {
+    const path = join(folder, "users.txt");
+    expect((await addTyping(path, "word\r\nword\r\n")).exit).toBe(0);
+    const hash = parsePasswordHash(parsePasswordFile(readFileSync(path, "utf8")).get("a")!)!;
+    expect(await verifyPassword(hash, Buffer.from("word"))).toBe(true);
+  }));
+
+test.each([
+  ["SIGHUP", 129],
+  ["SIGQUIT", 131],
+])("%s at the prompt gives the terminal its echo back, and ends the command", (signal, code) =>
+  withTemporaryFolder(async (folder) => {
+    const asked = Promise.withResolvers<void>();
+    const stdin = new Readable({ read: () => asked.resolve() });
+    const setRawMode = vi.fn();
+    const io = createFakeIo({ stdin: Object.assign(stdin, { isTTY: true, setRawMode }) });
+    const exit = runCli(["user", "add", "a", "--file", join(folder, "users.txt")], io);
+    await asked.promise;
+    io.signals.emit(signal);
+    expect([setRawMode.mock.lastCall, io.exits]).toEqual([[false], [code]]);
+    stdin.push(null);
+    await exit;
+    expect(io.signals.eventNames()).toEqual([]);
+  }),
+);
