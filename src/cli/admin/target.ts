@@ -3,7 +3,7 @@
 // printed, and a saved key goes to the address that it was saved for and to no other.
 
 import { homedir } from "node:os";
-import { dirname, join } from "node:path";
+import { join } from "node:path";
 import {
   type AdminClient,
   type AdminClientOptions,
@@ -107,7 +107,7 @@ function contextOf(options: CommandInput["options"], io: Io): Context | undefine
   throw cliErrors.usage({ reason: `there is no context "${name}" (there are: ${known})` });
 }
 
-function contextsPath({ environment }: Io): string {
+export function contextsPath({ environment }: Io): string {
   const folder = environment.XDG_CONFIG_HOME ?? join(environment.HOME ?? homedir(), ".config");
   return join(folder, "flagstone", "contexts.json");
 }
@@ -152,29 +152,4 @@ function parseContexts(text: string): Contexts | undefined {
     current: typeof current === "string" ? current : undefined,
     contexts: contexts as Contexts["contexts"],
   };
-}
-
-export function writeContexts(io: Io, contexts: Contexts): void {
-  const path = contextsPath(io);
-  try {
-    fs.mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
-    const text = `${JSON.stringify(contexts, null, 2)}\n`;
-    fs.writeFileSync(`${path}.new`, text, { mode: 0o600, flush: true });
-    fs.chmodSync(`${path}.new`, 0o600);
-    fs.renameSync(`${path}.new`, path);
-    syncFolder(dirname(path));
-  } catch (error) {
-    throw cliErrors.unreadableFile({ path, reason: toError(error).message }, error);
-  }
-}
-
-function syncFolder(path: string): void {
-  const fd = fs.openSync(path, "r");
-  try {
-    fs.fsyncSync(fd);
-  } catch {
-    // Not every system syncs folders. The old file or the new one is there then, and whole.
-  } finally {
-    fs.closeSync(fd);
-  }
 }

@@ -1,13 +1,19 @@
 // `flagstone keys`, `audit`, `reload` and `context`: who may ask a node, who changed what, and
 // which node is asked.
 
+import { dirname } from "node:path";
 import type { AnswerOf } from "../../admin/client.ts";
+import { toError } from "../../base/errors.ts";
 import { argument, askCommand, pageOptions, pages, pageTable } from "../admin/ask.ts";
 import { formatOf, outputOption, printed, tableOf } from "../admin/output.ts";
-import { checkKey, checkUrl, readContexts, writeContexts } from "../admin/target.ts";
-import type { Command, CommandFamily } from "../command.ts";
+import { type Contexts, checkKey, checkUrl, contextsPath, readContexts } from "../admin/target.ts";
+import type { Command, CommandFamily, Io } from "../command.ts";
 import { cliErrors } from "../errors.ts";
 import { exitCodes } from "../exit-codes.ts";
+import { syncName } from "../sync-name.ts";
+
+// An import would load all that the module has getters for: its streams and promises.
+const fs = process.getBuiltinModule("node:fs");
 
 const day = (ms: number): string => new Date(ms).toISOString().slice(0, 19).replace("T", " ");
 
@@ -162,6 +168,21 @@ const listContexts: Command = {
   },
 };
 
+/** @throws CLI_FILE_UNWRITABLE, CLI_FILE_UNSYNCED. */
+export async function writeContexts(io: Io, contexts: Contexts): Promise<void> {
+  const path = contextsPath(io);
+  try {
+    fs.mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
+    const text = `${JSON.stringify(contexts, null, 2)}\n`;
+    fs.writeFileSync(`${path}.new`, text, { mode: 0o600, flush: true });
+    fs.chmodSync(`${path}.new`, 0o600);
+    fs.renameSync(`${path}.new`, path);
+  } catch (error) {
+    throw cliErrors.unwritableFile({ path, reason: toError(error).message }, error);
+  }
+  await syncName(path);
+}
+
 const addContext: Command = {
   name: "add",
   summary: "save a context; the first one is in use at once",
@@ -183,7 +204,7 @@ const addContext: Command = {
     const key = input.options.text("key") ?? input.io.environment.FLAGSTONE_KEY;
     const { current, contexts } = readContexts(input.io);
     const context = key === undefined ? { url } : { url, key: checkKey(key) };
-    writeContexts(input.io, {
+    await writeContexts(input.io, {
       current: current ?? name,
       contexts: { ...contexts, [name]: context },
     });
@@ -204,7 +225,7 @@ const useContext: Command = {
     if (!Object.hasOwn(contexts, name)) {
       throw cliErrors.usage({ reason: `there is no context "${name}"` });
     }
-    writeContexts(input.io, { current: name, contexts });
+    await writeContexts(input.io, { current: name, contexts });
     input.io.out(`commands ask ${contexts[name]?.url} now\n`);
     return exitCodes.ok;
   },
@@ -221,7 +242,10 @@ const removeContext: Command = {
     const { current, contexts } = readContexts(input.io);
     const { [name]: gone, ...rest } = contexts;
     if (gone === undefined) throw cliErrors.usage({ reason: `there is no context "${name}"` });
-    writeContexts(input.io, { current: current === name ? undefined : current, contexts: rest });
+    await writeContexts(input.io, {
+      current: current === name ? undefined : current,
+      contexts: rest,
+    });
     input.io.out(`context ${name} was forgotten\n`);
     return exitCodes.ok;
   },

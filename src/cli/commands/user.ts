@@ -22,8 +22,7 @@ import {
   statSync,
   writeFileSync,
 } from "node:fs";
-import { dirname } from "node:path";
-import { nodeDisk, sleep, systemRandom, toError } from "../../base/index.ts";
+import { sleep, systemRandom, toError } from "../../base/index.ts";
 import {
   editPasswordFile,
   parsePasswordFile,
@@ -37,6 +36,7 @@ import type { Command, CommandFamily, CommandInput, OptionSpec } from "../comman
 import { cliErrors } from "../errors.ts";
 import { exitCodes } from "../exit-codes.ts";
 import { readPassword } from "../password.ts";
+import { syncName } from "../sync-name.ts";
 import { putUser, removeUser, usersTable } from "./user-node.ts";
 
 const file: OptionSpec = {
@@ -212,9 +212,7 @@ async function change({ options, io }: CommandInput, edited: () => string): Prom
     closeSync(file);
   }
   // Else a power cut may bring the old file back, and with it a user who was removed.
-  await nodeDisk.syncDir(dirname(path)).catch((error: unknown) => {
-    throw cliErrors.unsyncedFile({ path, reason: toError(error).message }, error);
-  });
+  await syncName(path);
 }
 
 /** The descriptor; undefined where another has it. */
