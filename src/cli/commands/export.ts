@@ -1,7 +1,7 @@
 // `flagstone export`: stored messages of a filter as a file of one JSON object a line. The node writes
 // them as a task, which can be paused and survives a restart; when it is done they are fetched.
 
-import { closeSync, existsSync, openSync, unlinkSync, writeFileSync } from "node:fs";
+import { closeSync, existsSync, fsyncSync, openSync, rmSync, writeFileSync } from "node:fs";
 import { downloadExport, type Task } from "../../admin/client.ts";
 import { toError } from "../../base/errors.ts";
 import { type AskInput, argument, askCommand, timeUsOf } from "../admin/ask.ts";
@@ -9,6 +9,8 @@ import { bytes, grouped, missedLine } from "../admin/output.ts";
 import { targetOf } from "../admin/target.ts";
 import type { Command } from "../command.ts";
 import { cliErrors } from "../errors.ts";
+import { beforeSignalEnds } from "../stop-signal.ts";
+import { syncName } from "../sync-name.ts";
 import { finished } from "./tasks.ts";
 
 export const exportCommand: Command = askCommand({
@@ -45,7 +47,7 @@ export const exportCommand: Command = askCommand({
     if (existsSync(out))
       throw cliErrors.unwritableFile({ path: out, reason: "it is there already" });
     closeSync(createFile(out));
-    unlinkSync(out);
+    rmSync(out);
     const begun =
       known === undefined
         ? await admin.startTask({ body: bodyOf(input) })
@@ -103,38 +105,38 @@ function bodyOf(input: AskInput) {
 
 /** Messages may be private: the file is its owner's alone. */
 function createFile(path: string): number {
+  return writing(path, () => openSync(path, "wx", 0o600));
+}
+
+/** @throws CLI_FILE_UNWRITABLE. */
+function writing<T>(path: string, call: () => T): T {
   try {
-    return openSync(path, "wx", 0o600);
+    return call();
   } catch (error) {
     throw cliErrors.unwritableFile({ path, reason: toError(error).message }, error);
   }
 }
 
-/** A part of an export is no export. */
+/** Durable when it resolves: the node's copy goes next. A part of an export is no export. */
 async function fetchTo(path: string, { id }: Task, input: AskInput): Promise<number> {
   const file = createFile(path);
+  const remove = (): void => rmSync(path, { force: true });
+  using _signals = beforeSignalEnds(input.io, remove);
   let sizeBytes = 0;
-  let isWhole = false;
-  const { io } = input;
-  const ends = (["SIGINT", "SIGTERM"] as const).map((signal) => {
-    const end = (): void => {
-      unlinkSync(path);
-      io.endBy(signal);
-    };
-    io.signals.on(signal, end);
-    return () => io.signals.off(signal, end);
-  });
   try {
     for await (const chunk of await downloadExport(targetOf(input), id)) {
       // Unlike `writeSync` it does not take a part for the whole where the volume fills up.
-      writeFileSync(file, chunk);
+      writing(path, () => writeFileSync(file, chunk));
       sizeBytes += chunk.length;
     }
-    isWhole = true;
+    writing(path, () => fsyncSync(file));
+  } catch (error) {
+    remove();
+    input.io.error(`the export was not fetched: \`export --task ${id} --out FILE\` tries again\n`);
+    throw error;
   } finally {
-    for (const forget of ends) forget();
     closeSync(file);
-    if (!isWhole) unlinkSync(path);
   }
+  await syncName(path);
   return sizeBytes;
 }

@@ -1,21 +1,73 @@
-import { existsSync } from "node:fs";
+import fs, { existsSync } from "node:fs";
+import { syncBuiltinESMExports } from "node:module";
 import { expect, onTestFinished, test, vi } from "vitest";
+import { nodeDisk } from "../../../src/base/index.ts";
 import { exportCommand } from "../../../src/cli/commands/export.ts";
 import { run } from "../../support/run-command.ts";
 import { withTemporaryFolder } from "../../support/temporary-folder.ts";
 
-test("a signal in the middle of a download leaves no part of an export", () =>
+/** A node with the export `e`, which is done. Gives what has happened to it, in order. */
+function stubNode(file: string | ReadableStream): string[] {
+  const steps: string[] = [];
+  vi.stubGlobal("fetch", async (url: string, { method }: RequestInit) => {
+    if (method === "DELETE") steps.push("forgotten");
+    if (!url.endsWith("/export")) return Response.json({ id: "e", kind: "export", state: "done" });
+    steps.push("fetched");
+    return new Response(file);
+  });
+  onTestFinished(() => void vi.unstubAllGlobals());
+  return steps;
+}
+
+function stubFs(name: "fsyncSync" | "writeFileSync", call: () => void): void {
+  const spy = vi.spyOn(fs, name).mockImplementation(call);
+  syncBuiltinESMExports();
+  onTestFinished(() => {
+    spy.mockRestore();
+    syncBuiltinESMExports();
+  });
+}
+
+test.each([
+  ["SIGHUP", 129],
+  ["SIGINT", 130],
+  ["SIGQUIT", 131],
+  ["SIGTERM", 143],
+])("%s in the middle of a download leaves no part of an export", (signal, code) =>
   withTemporaryFolder(async (folder) => {
-    let isFetched = false;
-    vi.stubGlobal("fetch", async (url: string) => {
-      isFetched = url.endsWith("/export");
-      if (isFetched) return new Response(new ReadableStream());
-      return Response.json({ id: "e", kind: "export", state: "done" });
-    });
-    onTestFinished(() => void vi.unstubAllGlobals());
+    const steps = stubNode(new ReadableStream());
     const path = `${folder}/part`;
     const { io } = run(exportCommand, ["--task", "e", "--out", path]);
-    await expect.poll(() => isFetched && existsSync(path)).toBe(true);
-    io.signals.emit("SIGINT");
-    expect([existsSync(path), io.exits]).toEqual([false, [130]]);
+    await expect.poll(() => steps.includes("fetched") && existsSync(path)).toBe(true);
+    io.signals.emit(signal);
+    expect([existsSync(path), io.exits]).toEqual([false, [code]]);
+  }),
+);
+
+test("the node forgets an export only when the file and its name are durable", () =>
+  withTemporaryFolder(async (folder) => {
+    const steps = stubNode("{}\n");
+    stubFs("fsyncSync", () => void steps.push("file"));
+    using _sync = vi.spyOn(nodeDisk, "syncDir").mockImplementation(async (dir) => {
+      steps.push(dir);
+    });
+    expect(await run(exportCommand, ["--task", "e", "--out", `${folder}/all`]).exit).toBe(0);
+    expect(steps).toEqual(["fetched", "file", folder, "forgotten"]);
   }));
+
+test.each(["writeFileSync", "fsyncSync"] as const)(
+  "a full volume at %s is told as such, with the way to the export that the node keeps",
+  (call) =>
+    withTemporaryFolder(async (folder) => {
+      const steps = stubNode("{}\n");
+      stubFs(call, () => {
+        throw new Error("ENOSPC: no space left on device");
+      });
+      const path = `${folder}/part`;
+      const { io, exit } = run(exportCommand, ["--task", "e", "--out", path]);
+      expect(await exit).toBe(1);
+      expect(io.stderr()).toContain(`cannot write "${path}": ENOSPC`);
+      expect(io.stderr()).toContain("export --task e --out FILE");
+      expect([existsSync(path), steps]).toEqual([false, ["fetched"]]);
+    }),
+);
