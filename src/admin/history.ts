@@ -6,7 +6,7 @@
 // Bounded: items and bytes of a page, over all shards, and time; one message is always taken, whatever
 // its size. A reader that is slow ends the query with what is certain so far.
 
-import { type Clock, settlesWithin, sleep } from "../base/index.ts";
+import { type Clock, pause, settlesWithin } from "../base/index.ts";
 import { keepMessage } from "../session/index.ts";
 import {
   countTtvs,
@@ -245,7 +245,7 @@ async function readShare(
     const endMs = clock.elapsedMs() + waitMsMax;
     // The reader tells what it has, not that it has no more: that is looked up.
     for (;;) {
-      await sleep(clock, lookMs);
+      await pause(clock, lookMs);
       if (isPassed || subscriber.atTail) return whole;
       if (clock.elapsedMs() > endMs) return { gaps, throughUs: subscriber.position(shard) };
     }

@@ -7,7 +7,7 @@
 // subscriptions there are, nobody's ack waits for more than a slice.
 
 import { createHash } from "node:crypto";
-import { type Clock, Slices, sleep } from "../base/index.ts";
+import { type Clock, pause, Slices } from "../base/index.ts";
 import type { Subscription } from "../session/index.ts";
 import { filterTextMatches, splitTopic } from "../topic/index.ts";
 import { limitDefault } from "./contract/values.ts";
@@ -41,7 +41,7 @@ const clientsPerPageMax = 2000;
 export const rowsPerTurnMax = 100;
 
 export function walkSlices(clock: Clock): Slices {
-  return new Slices(rowsPerTurnMax, () => sleep(clock, pauseMs));
+  return new Slices(rowsPerTurnMax, () => pause(clock, pauseMs));
 }
 
 export async function subscriptionPage(parts: Walked, clock: Clock, query: Query): Promise<Page> {

@@ -1,7 +1,7 @@
 // What tasks do, by kind. Each work goes in steps, between which it looks whether it is to stop, and
 // notes in what is kept of its task how far it is: the next process goes on from there.
 
-import { type Clock, type Disk, isCodedError, joinPath, sleep } from "../base/index.ts";
+import { type Clock, type Disk, isCodedError, joinPath, pause, sleep } from "../base/index.ts";
 import {
   type ShardInfo,
   type ShardNumber,
@@ -288,7 +288,7 @@ async function exportAll(run: TaskRun): Promise<void> {
       total += found;
       tell("counting", 0, total);
       // Nothing found: the disk is being read.
-      await (found === 0 ? sleep(clock, 1) : new Promise<void>((resolve) => clock.soon(resolve)));
+      await (found === 0 ? pause(clock, 1) : new Promise<void>((resolve) => clock.soon(resolve)));
       if (isStopped()) return;
     }
     // Later what goes is told by the count, and the file has what was saved.

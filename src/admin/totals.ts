@@ -6,7 +6,7 @@
 // exact count was asked for, and always when its request is abandoned. The cursor carries the total:
 // later pages count nothing.
 
-import { type Clock, sleep } from "../base/index.ts";
+import { type Clock, pause } from "../base/index.ts";
 import { type CountWish, type PageMissed, type TotalIs, totalMax } from "./contract/values.ts";
 import { adminErrors } from "./errors.ts";
 import type { Caller } from "./guard.ts";
@@ -93,7 +93,7 @@ export class Totals {
   }
 
   #turn(): Promise<void> {
-    this.#lastTurn = this.#lastTurn.then(() => sleep(this.#clock, pauseMs));
+    this.#lastTurn = this.#lastTurn.then(() => pause(this.#clock, pauseMs));
     return this.#lastTurn;
   }
 }

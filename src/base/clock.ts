@@ -21,6 +21,8 @@ export interface Clock {
    * later IO may come first: a turn in which clients connect can poll several times.
    */
   soon(task: () => void): void;
+  /** Of a clock that may stand still: as `schedule`, but also when so much real time has passed. */
+  pause?(delayMs: number, task: () => void): void;
   /** How often turns have polled again so far. Missing: none does. */
   extraPolls?(): number;
 }
@@ -118,6 +120,14 @@ export class PlannedTask {
 export function sleep(clock: Clock, delayMs: number): Promise<void> {
   return new Promise((resolve) => {
     clock.schedule(delayMs, resolve);
+  });
+}
+
+/** A `sleep` that waits for no time to come, and only leaves the loop to others: it always ends. */
+export function pause(clock: Clock, delayMs: number): Promise<void> {
+  return new Promise((resolve) => {
+    if (clock.pause === undefined) clock.schedule(delayMs, resolve);
+    else clock.pause(delayMs, resolve);
   });
 }
 

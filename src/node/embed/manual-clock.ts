@@ -1,6 +1,7 @@
 // A clock that a test turns by hand, for a broker that talks to real clients: time stands still until
-// `advance`, but what is due now (`soon`) runs with the event loop, so that work without waits goes
-// on by itself. `free` and `follow` let time run, for a close that must not wait for the test.
+// `advance`, but what is due now (`soon`) runs with the event loop, and a `pause` ends in real time, so
+// that work without waits goes on by itself. `free` and `follow` let time run, for a close that must
+// not wait for the test.
 
 import { setTimeout } from "node:timers/promises";
 import { type Cancel, type Clock, SimClock, systemClock } from "../../base/index.ts";
@@ -29,6 +30,15 @@ export class ManualClock implements Clock {
 
   schedule(delayMs: number, task: () => void): Cancel {
     return this.#sim.schedule(delayMs, task);
+  }
+
+  pause(delayMs: number, task: () => void): void {
+    const cancels = [this.#sim, systemClock].map((clock) =>
+      clock.schedule(delayMs, () => {
+        for (const cancel of cancels) cancel();
+        task();
+      }),
+    );
   }
 
   soon(task: () => void): void {

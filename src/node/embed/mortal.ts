@@ -46,6 +46,9 @@ export class MortalProcess {
   }
 
   #clockOf(clock: Clock): Clock {
+    const whileAlive = (task: () => void) => (): void => {
+      if (!this.#isDead) task();
+    };
     return {
       wallUs: () => clock.wallUs(),
       elapsedMs: () => clock.elapsedMs(),
@@ -62,10 +65,8 @@ export class MortalProcess {
           cancel();
         };
       },
-      soon: (task) =>
-        clock.soon(() => {
-          if (!this.#isDead) task();
-        }),
+      soon: (task) => clock.soon(whileAlive(task)),
+      ...(clock.pause && { pause: (delayMs, task) => clock.pause?.(delayMs, whileAlive(task)) }),
     };
   }
 

@@ -128,3 +128,22 @@ test("what is no cursor of retained messages is refused, and not taken for their
   expect((await ask("GET", "/retained?after=.x")).json.code).toBe("ADMIN_INPUT_INVALID");
   expect((await clear((await clear()).json.next)).json.topics).toHaveLength(1);
 });
+
+test("history, its total, long lists and an export do not wait for a manual clock", async () => {
+  const broker = await openBroker({ clock: "manual", settings: { admin } });
+  const ask = askerOf(broker);
+  const session = { clientId: "s", clean: false, properties: { sessionExpiryInterval: 600 } };
+  const client = await connectTo(broker, session);
+  const filters = Array.from({ length: 250 }, (_, index) => `t/${index}`);
+  await client.subscribeAsync(filters, { qos: 1 });
+  for (const topic of filters.slice(0, 3)) await broker.publish(topic, "m", { qos: 1 });
+  const beganUs = broker.clock.wallUs();
+  const { json: page } = await ask("GET", "/history?filter=t/%2B&limit=2");
+  expect([page.items.length, page.total]).toEqual([2, 3]);
+  expect((await ask("GET", "/subscriptions?topic=t/249")).json.items).toHaveLength(1);
+  const { id } = (await ask("POST", "/tasks", { kind: "export", filter: "#" })).json;
+  await expect
+    .poll(async () => (await ask("GET", `/tasks/${id}`)).json, { timeout: 4000 })
+    .toMatchObject({ state: "done", report: { messages: 3 } });
+  expect(broker.clock.wallUs()).toBe(beganUs);
+});
