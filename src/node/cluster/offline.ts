@@ -23,7 +23,7 @@ import type { Config } from "../config/config.ts";
 import { type Fault, formatFaults } from "../config/fault.ts";
 import type { Settings } from "../config/keys.ts";
 import { openDataDir } from "../data-dir.ts";
-import { configErrors } from "../errors.ts";
+import { configErrors, nodeErrors } from "../errors.ts";
 import { localComponents } from "../local.ts";
 import { readMemberMaterial } from "../security/certificates.ts";
 import { memberCertificateFaults } from "../security/member-certificate.ts";
@@ -162,13 +162,17 @@ async function withMember<T>(
   run: (place: Parameters<typeof surveyDirectory>[0], components: Components) => Promise<T>,
 ): Promise<T> {
   const components = { ...localComponents(), ...given };
+  const path = settings.data.dir;
+  const isThere = await components.disk.exists(path).catch(() => true); // told by the opening
+  // Opening would make it, and a member's directory that is moved there later would land inside.
+  if (!isThere) throw nodeErrors.dataDirFailed({ path, reason: "it does not exist" });
   const closer = new Closer();
   try {
-    const dataDir = closer.own(await openDataDir(settings.data.dir, components, "member"));
+    const dataDir = closer.own(await openDataDir(path, components, "member"));
     const { dir, log } = memberSettings(settings, dataDir);
     return await run({ dir, log, cluster: settings.cluster.name }, components);
   } catch (error) {
-    throw withCommands(error, settings.data.dir);
+    throw withCommands(error, path);
   } finally {
     await closer.close();
   }

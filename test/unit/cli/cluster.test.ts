@@ -1,11 +1,13 @@
 // The commands about a cluster, with a node on paper: what each asks of it, and says.
 
+import { readdirSync } from "node:fs";
 import { beforeEach, expect, test, vi } from "vitest";
 import { systemClock } from "../../../src/base/index.ts";
 import { runCli } from "../../../src/cli/program.ts";
 import { storeErrors } from "../../../src/store/index.ts";
 import { type AdminWorld, adminWorld } from "../../support/admin-world.ts";
 import { createFakeIo } from "../../support/fake-io.ts";
+import { withTemporaryFolder } from "../../support/temporary-folder.ts";
 
 let world: AdminWorld;
 
@@ -152,3 +154,15 @@ test("shards --hash shows none of a shard that went on while it was read, or lie
   // For the list: a hash looks at its own shard alone, between any two reads.
   expect(all).toHaveBeenCalledTimes(1);
 });
+
+test.each(["recover", "adopt"])("cluster %s at a path that is not there makes nothing", (verb) =>
+  withTemporaryFolder(async (folder) => {
+    const keys = "--set cluster.name=plant --set cluster.node=n1";
+    const { code, said } = await run(`cluster ${verb} --data ${folder}/typo ${keys}`);
+    expect([code, said, readdirSync(folder)]).toEqual([
+      4,
+      expect.stringContaining("it does not exist"),
+      [],
+    ]);
+  }),
+);
