@@ -50,7 +50,7 @@ import {
 import type { Turnstile } from "../turnstile.ts";
 import { type Backlog, backlogPage, countBacklog, readWith } from "./backlog.ts";
 import { hasBacklog, isBacklogCertain, isMatch, type TableEntry, waitingBehind } from "./entry.ts";
-import { readLeftStates } from "./left-states.ts";
+import { learnStates } from "./left-states.ts";
 import { checkedCount } from "./page.ts";
 import type { SessionTable } from "./table.ts";
 import { gentleSlices, searchSlices } from "./turns.ts";
@@ -75,8 +75,6 @@ type Owners = {
 const administrativeAction = 0x98;
 /** Sessions read or changed at the same time. */
 const lanesMax = 16;
-/** Of each shard, 1,000 keys together: about what a search does in a turn beside a checkpoint. */
-const pageLanesMax = 8;
 const behindShownMax = 3;
 /** Of one order. Each but the last has lost to another CONNECT: its client is in a loop. */
 const attemptsMax = 8;
@@ -94,7 +92,7 @@ export class Inspector implements SessionInspector {
 
   async list(query: SessionQuery, page: PageRequest): Promise<SessionPage> {
     const { found, next, total } = await this.#find(query, page);
-    if (!asksState(query)) await this.#learn(found);
+    if (!asksState(query)) await learnStates(this.#parts.context, found);
     const sessions: SessionSummary[] = [];
     // Together: each read waits for turns of the loop, which others may make long.
     for (let at = 0; at < found.length; at += lanesMax) {
@@ -110,7 +108,7 @@ export class Inspector implements SessionInspector {
   async get(clientId: string): Promise<SessionDetail | undefined> {
     const entry = this.#parts.table.get(clientId);
     if (entry === undefined) return undefined;
-    await this.#learn([entry]);
+    await learnStates(this.#parts.context, [entry]);
     const stored = await this.#read(clientId);
     const summary = await this.#summaryOf(entry);
     if (stored === undefined || summary === undefined) return undefined;
@@ -226,7 +224,7 @@ export class Inspector implements SessionInspector {
     for (const entry of table.all()) {
       const pause = slices.looked(1 + entry.counted.length);
       if (pause !== undefined) await pause;
-      await this.#learn([entry]);
+      await learnStates(context, [entry]);
       const waiting = waitingBehind(entry, context.store, context.clock.wallUs());
       // One that has stopped reads nothing, and shows no backlog until it is closed.
       const isStopped = this.#parts.attached(entry.clientId)?.isStopped === true;
@@ -317,7 +315,7 @@ export class Inspector implements SessionInspector {
   async #find(query: SessionQuery, page: PageRequest) {
     const { table, context } = this.#parts;
     const countMax = checkedCount(page);
-    if (asksState(query)) await this.#learn(table.unknown());
+    if (asksState(query)) await learnStates(context, table.unknown());
     const found: TableEntry[] = [];
     let total = 0;
     let next: string | undefined;
@@ -338,20 +336,6 @@ export class Inspector implements SessionInspector {
       else next ??= found.at(-1)?.clientId;
     }
     return { found, next, total };
-  }
-
-  /** Reads what only the store knows: of a session at another node each time, else once. */
-  async #learn(entries: readonly TableEntry[]): Promise<void> {
-    const lanes = new Lanes(lanesMax);
-    const unknown = entries.filter((entry) => entry.isUnknown);
-    if (unknown.length === 0) return;
-    for (const entry of await readLeftStates(this.#parts.context.store, unknown, pageLanesMax)) {
-      await lanes.run(async () => {
-        const stored = await this.#read(entry.clientId).catch(() => undefined);
-        if (stored !== undefined) entry.learned(closedStateOf(stored));
-      });
-    }
-    await lanes.idle();
   }
 
   async #summaryOf(entry: TableEntry): Promise<SessionSummary | undefined> {

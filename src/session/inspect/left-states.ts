@@ -13,9 +13,12 @@ import {
   mapPageBytesMax,
   type Store,
 } from "../../store/index.ts";
+import type { SessionContext } from "../context.ts";
 import { countInFlight } from "../core/in-flight-rows.ts";
 import { decodeCursor } from "../core/records.ts";
 import { prefixOf, sessionPrefix, stateKeys } from "../keys.ts";
+import { Lanes } from "../lanes.ts";
+import { closedStateOf, readStoredSession } from "../stored-session.ts";
 import type { ClosedState } from "./closed-state.ts";
 import type { TableEntry } from "./entry.ts";
 
@@ -24,6 +27,27 @@ const pageBounds = { countMax: 128, bytesMax: mapPageBytesMax };
 
 /** Fewer are not worth a lane: its last page is read in part for nothing. */
 const laneSessionsMin = 64;
+/** Of each shard, 1,000 keys together: about what a search does in a turn beside a checkpoint. */
+const pageLanesMax = 8;
+/** Sessions that are read by themselves at the same time. */
+const singleLanesMax = 16;
+
+/** Reads what only the store knows: of a session at another node each time, else once. */
+export async function learnStates(
+  context: SessionContext,
+  entries: readonly TableEntry[],
+): Promise<void> {
+  const lanes = new Lanes(singleLanesMax);
+  const unknown = entries.filter((entry) => entry.isUnknown);
+  if (unknown.length === 0) return;
+  for (const entry of await readLeftStates(context.store, unknown, pageLanesMax)) {
+    await lanes.run(async () => {
+      const stored = await readStoredSession(context, entry.clientId).catch(() => undefined);
+      if (stored !== undefined) entry.learned(closedStateOf(stored));
+    });
+  }
+  await lanes.idle();
+}
 
 /**
  * Gives entries without a connection here their state; resolves with those that still lack it.
