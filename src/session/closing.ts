@@ -15,6 +15,7 @@ import type { BuiltWrites, StateOperation } from "./state-writer.ts";
 import {
   deleteKey,
   eraseStoredSession,
+  fenceDamaged,
   guarded,
   guardsOf,
   readSessionOf,
@@ -108,16 +109,20 @@ export class Closing {
     if (fire !== undefined) await wills.publish(fire.marked);
   }
 
-  /** Removes what damage has left of a session. `why`: for the log. */
+  /**
+   * Removes what damage has left of a session. `why`: for the log.
+   * @throws STORE_GUARD_FAILED when another node has made it anew since it was read.
+   */
   async erase(clientId: string, why: { error: Error } | { reason: string }): Promise<void> {
     const { context, removed } = this.#options;
+    const writer = this.#writer(clientId);
+    const guards = context.owner === undefined ? [] : await fenceDamaged(context, writer, clientId);
+    if (guards === undefined) return;
     context.counters.recordsCorrupt++;
     context.logger.error("session.discarded_corrupt", { clientId, ...why });
-    const wasCounted = await eraseStoredSession(
-      interestOf(context, clientId),
-      this.#writer(clientId),
-      clientId,
-    );
+    if (context.owner !== undefined) await context.groups.release?.(clientId);
+    const interest = interestOf(context, clientId);
+    const wasCounted = await eraseStoredSession(interest, writer, clientId, guards);
     await context.groups.resolve(clientId, []);
     if (wasCounted) removed();
     context.table.removed(clientId);

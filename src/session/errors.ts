@@ -67,7 +67,7 @@ export const sessionErrors = defineErrors({
     code: "SESSION_RECORD_CORRUPT",
     kind: "corrupt",
     message: "session record {record} cannot be read: {reason}",
-    help: "The stored session is damaged; discard it with a clean start (at a node by itself also with `flagstone sessions end`), or restore a backup.",
+    help: "The stored session is damaged; discard it with a clean start or with `flagstone sessions end`, or restore a backup.",
   },
   recordVersion: {
     code: "SESSION_RECORD_VERSION",

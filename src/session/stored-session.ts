@@ -4,6 +4,7 @@
 // as being removed before the first of them goes, so that a crash in between is finished later and
 // never leaves half a session. One that its client may still resume is marked before the evidence goes.
 
+import { isCodedError } from "../base/index.ts";
 import {
   countedBytes,
   type MapEntry,
@@ -275,6 +276,32 @@ export async function removeStoredSession(removal: Removal): Promise<number> {
 }
 
 /**
+ * On a cluster: takes a damaged session from its owner, and gives the guards of its erasure.
+ * Undefined: nothing is left of it.
+ * @throws STORE_GUARD_FAILED when another node has made it anew, or is erasing it.
+ */
+export async function fenceDamaged(
+  source: SessionSource,
+  writer: StateWriter,
+  clientId: string,
+): Promise<MapGuard[] | undefined> {
+  const keys = sessionKeys(clientId);
+  const key = keys.claim;
+  const claim = await writer.shard.get(key);
+  if (claim === undefined) {
+    const left = await writer.shard.list(keys.prefix, { countMax: 1 });
+    return left.length === 0 ? undefined : [{ key, timeUs: undefined }];
+  }
+  // Once more: the damage that was met may have been under an earlier claim.
+  const whole = await readStoredSession(source, clientId).catch((error: unknown) => {
+    if (!isCodedError(error) || error.kind !== "corrupt") throw error;
+  });
+  if (whole !== undefined) throw storeErrors.guardFailed({ key });
+  const writes = [{ key, value: claim.value }];
+  return [{ key, timeUs: await writer.write(() => guarded(keys, claim.timeUs, writes)) }];
+}
+
+/**
  * Removes a session whose records cannot be read, key by key; what its subscriptions say is taken as
  * far as it can be read. QoS 2 evidence of the lost incarnation stays behind, unused.
  * Resolves with whether it had a row under `live/` or `due/`, by which sessions are counted.
@@ -283,6 +310,7 @@ export async function eraseStoredSession(
   interest: Interest,
   writer: StateWriter,
   clientId: string,
+  guards: readonly MapGuard[],
 ): Promise<boolean> {
   const { shard } = writer;
   const keys = sessionKeys(clientId);
@@ -293,9 +321,9 @@ export async function eraseStoredSession(
   const order = [
     ...entries.map((entry) => entry.key).filter((key) => key !== keys.claim),
     ...counting,
+    keys.claim,
   ];
-  for (const writes of deletesInParts(order)) await writer.write(() => ({ writes, guards: [] }));
-  await writer.write(() => ({ writes: [deleteKey(keys.claim)], guards: [] }));
+  for (const writes of deletesInParts(order)) await writer.write(() => ({ writes, guards }));
   for (const entry of subEntries) {
     const filter = readableFilter(entry.value);
     if (filter !== undefined) interest.leave(filter);

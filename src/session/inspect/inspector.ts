@@ -501,14 +501,12 @@ export class Inspector implements SessionInspector {
     return this.#whileAway(clientId, () => this.#endStored(clientId));
   }
 
-  /** What damage has left goes as by a clean start. Not on a cluster, where that has no guard. */
+  /** What damage has left goes as by a clean start. */
   async #endStored(clientId: string): Promise<undefined> {
-    const { closing, context, table } = this.#parts;
-    const isAlone = context.owner === undefined;
-    const read = this.#read(clientId);
-    const stored = await (isAlone ? this.#unlessDamaged(clientId, read) : read);
+    const { closing, table } = this.#parts;
+    const stored = await this.#unlessDamaged(clientId, this.#read(clientId));
     if (stored !== undefined) await closing.end(stored);
-    else if (isAlone && table.get(clientId) !== undefined) {
+    else if (table.get(clientId) !== undefined) {
       await closing.erase(clientId, { reason: "an operator has ended it" });
     }
   }

@@ -1,0 +1,75 @@
+// Orders of an operator on a cluster: for damaged sessions, and for clients that come back meanwhile.
+
+import { describe, expect, test } from "vitest";
+import { SimClock } from "../../../src/base/index.ts";
+import { SessionNodesWorld } from "../../support/session-nodes.ts";
+
+const garbage = Buffer.from([1, 255, 255]);
+const all = { countMax: 10, dryRun: false };
+
+/** `s` has subscribed `t` at node 1. */
+async function start() {
+  const clock = new SimClock();
+  const world = await SessionNodesWorld.start(clock, 3);
+  const s = await world.node(1).client("s").connect();
+  await s.subscribe("t");
+  const damage = async (key: string, value: Buffer | undefined) => {
+    world.store.state("s").write([{ key, value }], [], () => undefined);
+    await clock.advance(100);
+  };
+  return { clock, world, s, damage, inspector: world.node(2).sessions.inspector };
+}
+
+describe("a damaged session", () => {
+  test.each([
+    ["session/s/claim", "damaged", garbage],
+    ["session/s/claim", "gone", undefined],
+    ["session/s/ids", "damaged", garbage],
+    ["sub/s/t", "damaged", garbage],
+  ])("whose row %s is %s can be ended at any node", async (key, _how, value) => {
+    const { clock, world, s, damage, inspector } = await start();
+    await s.disconnect();
+    await damage(key, value);
+    expect((await clock.complete(inspector.end({}, all))).clientIds).toEqual(["s"]);
+    await clock.advance(100);
+    expect(world.keys()).toEqual([]);
+    expect(world.nodes.map(({ sessions }) => sessions.counts().durable)).toEqual([0, 0, 0]);
+  });
+
+  test("that is ended takes along what an owner that cannot be asked still writes", async () => {
+    const { clock, world, s, damage, inspector } = await start();
+    await damage("sub/s/t", garbage);
+    world.node(1).isMute = true;
+    let late: Promise<unknown> | undefined;
+    world.node(2).delayMsOf = () => {
+      late ??= s.subscribeLater("late");
+      return 500;
+    };
+    await clock.complete(inspector.end({}, all));
+    await clock.advance(100);
+    expect(world.keys()).toEqual([]);
+    expect(s.connected).toBe(false);
+  });
+
+  test.each(["an operator", "a clean start"])(
+    "that %s discards slowly takes nothing of the session that another node has made since",
+    async (who) => {
+      const { clock, world, s, damage, inspector } = await start();
+      await s.disconnect();
+      await damage("session/s/ids", garbage);
+      world.node(2).delayMsOf = () => 10_000;
+      const slow = Promise.allSettled([
+        who === "an operator"
+          ? inspector.end({ state: "offline" }, all)
+          : world.node(2).client("s").connectLater({ clean: true }),
+      ]);
+      await clock.advance(500);
+      const anew = await world.node(3).client("s").connect({ clean: true });
+      await anew.subscribe("t");
+      const keys = world.keys();
+      await clock.complete(slow);
+      expect(world.keys()).toEqual(keys);
+      expect(anew.connected).toBe(true);
+    },
+  );
+});
