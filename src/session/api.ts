@@ -460,7 +460,7 @@ export type BacklogPage = {
 /** What an operation on several sessions did, or would do (`dryRun`). */
 export type SessionsChanged = {
   readonly clientIds: readonly string[];
-  /** Found, and left as they are: they match no more, or that is not certain. */
+  /** Found, and left as they are: they match no more, that is not certain, or they are damaged. */
   readonly spared: readonly string[];
   /** Go on with it; undefined = all that match were met. */
   readonly next: string | undefined;

@@ -142,7 +142,7 @@ export const waitingStreams = v.object({
 export const sessionsChanged = v.object({
   clientIds: v.array(text),
   spared: v.optional(
-    v.pipe(v.array(text), v.description("found, but they match no more, or not for certain")),
+    v.pipe(v.array(text), v.description("found, but damaged, or no match any more or for certain")),
   ),
   next: v.optional(text),
   dryRun: flag,

@@ -212,7 +212,7 @@ async function change(input: AskInput, operation: Change, verb: string): Promise
   const did = dryRun ? `would be ${verb}; do it with --yes` : `${verb}`;
   const ofChanged = `${namesOf(clientIds)}${counted(clientIds)} ${did}\n`;
   if (spared.length === 0) return { value: { clientIds, dryRun }, table: () => ofChanged };
-  const ofSpared = `${counted(spared)} spared, for no match any more or none for certain:\n`;
+  const ofSpared = `${counted(spared)} spared, for damage, no match any more or none for certain:\n`;
   const table = () => `${ofChanged}\n${ofSpared}${namesOf(spared)}`;
   return { value: { clientIds, spared, dryRun }, table };
 }

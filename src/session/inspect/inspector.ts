@@ -142,10 +142,16 @@ export class Inspector implements SessionInspector {
   /** One session must not keep a list from showing the others. */
   #unlessDamaged<T>(clientId: string, read: Promise<T>): Promise<T | undefined> {
     return read.catch((error: unknown) => {
-      if (!isCodedError(error, "SESSION_RECORD_CORRUPT")) throw error;
-      this.#parts.context.logger.error("session.record_corrupt", { clientId, error });
+      if (!this.#reportDamage(clientId, error)) throw error;
       return undefined;
     });
+  }
+
+  /** False: it is another error. */
+  #reportDamage(clientId: string, error: unknown): boolean {
+    if (!isCodedError(error, "SESSION_RECORD_CORRUPT")) return false;
+    this.#parts.context.logger.error("session.record_corrupt", { clientId, error });
+    return true;
   }
 
   mayHave(clientId: string, isWanted: (filter: string) => boolean): boolean {
@@ -385,6 +391,7 @@ export class Inspector implements SessionInspector {
     const { store, clock } = context;
     const lanes = new Lanes(lanesMax);
     const spared = new Set<string>();
+    const isOfMany = query.clientId === undefined;
     let failure: unknown;
     const change = async (clientId: string): Promise<CameBack | undefined> => {
       // Who has come back, or has read on, since it was found may not be what was asked for.
@@ -401,7 +408,9 @@ export class Inspector implements SessionInspector {
     for (const clientId of clientIds) {
       await lanes.run(() =>
         this.#retried(clientId, () => change(clientId)).catch((error: unknown) => {
-          failure ??= error;
+          // One that cannot be read must not keep the order from the pages behind it.
+          if (isOfMany && this.#reportDamage(clientId, error)) spared.add(clientId);
+          else failure ??= error;
         }),
       );
     }

@@ -72,4 +72,17 @@ describe("a damaged session", () => {
       expect(anew.connected).toBe(true);
     },
   );
+
+  test("is spared by a purge of many, and fails one that names it", async () => {
+    const { clock, world, s, damage, inspector } = await start();
+    await s.disconnect();
+    await world.node(1).client("z").connect();
+    await damage("session/s/ids", garbage);
+    const purged = await clock.complete(inspector.purge({}, all));
+    expect(purged).toMatchObject({ clientIds: ["z"], spared: ["s"] });
+    expect(world.node(2).logged).toContain("session.record_corrupt");
+    await expect(clock.complete(inspector.purge({ clientId: "s" }, all))).rejects.toMatchObject({
+      code: "SESSION_RECORD_CORRUPT",
+    });
+  });
 });
