@@ -436,13 +436,15 @@ export class Inspector implements SessionInspector {
       await attached.skipBacklog();
       return;
     }
+    const hasCome = this.#watchAway(clientId);
     const isHandedOver = async (): Promise<boolean> =>
       (await this.#operate({ what: "purge", clientId, filter: "" })) !== undefined;
     if (await isHandedOver()) return;
     const { context, table } = this.#parts;
-    return this.#inTurn(clientId, async (stored): Promise<undefined> => {
+    return this.#inTurn(clientId, async (stored): Promise<CameBack | undefined> => {
       const { keys, dropped } = stored;
-      // Its client may have come to another node since.
+      if (hasCome()) return cameBack;
+      // Its client may have gone on to another node since.
       if (stored.closed === undefined && (await isHandedOver())) return;
       if (context.store.isShared) await context.groups.release?.(clientId);
       const cursor = context.store.tail();
@@ -464,7 +466,14 @@ export class Inspector implements SessionInspector {
       ];
       await this.#write(clientId, () => ({ writes, guards: unchangedGuardsOf(stored) }));
       table.closed(clientId, state);
+      return undefined;
     });
+  }
+
+  /** Tells whether a client that is away now has connected to another node since. */
+  #watchAway(clientId: string): () => boolean {
+    const isElsewhere = (): boolean => this.#parts.table.get(clientId)?.elsewhere !== undefined;
+    return isElsewhere() ? () => false : isElsewhere;
   }
 
   async #giveUpOne(clientId: string, shards: readonly number[]): Promise<CameBack | undefined> {
@@ -504,20 +513,23 @@ export class Inspector implements SessionInspector {
   async #endOne(clientId: string): Promise<CameBack | undefined> {
     const attached = this.#parts.attached(clientId);
     if (attached !== undefined) return this.#endAttached(attached);
+    const hasCome = this.#watchAway(clientId);
     // Where its node cannot be asked, what that still writes is refused.
     const ended = this.#operate({ what: "end", clientId, filter: "" }).catch(() => undefined);
     if ((await ended) !== undefined) return;
-    return this.#whileAway(clientId, () => this.#endStored(clientId));
+    return this.#whileAway(clientId, () => this.#endStored(clientId, hasCome));
   }
 
   /** What damage has left goes as by a clean start. */
-  async #endStored(clientId: string): Promise<undefined> {
+  async #endStored(clientId: string, hasCome: () => boolean): Promise<CameBack | undefined> {
     const { closing, table } = this.#parts;
     const stored = await this.#unlessDamaged(clientId, this.#read(clientId));
+    if (hasCome()) return cameBack;
     if (stored !== undefined) await closing.end(stored);
     else if (table.get(clientId) !== undefined) {
       await closing.erase(clientId, { reason: "an operator has ended it" });
     }
+    return undefined;
   }
 
   /** A close or a takeover that came first has let it live on: then it is ended where it is now. */

@@ -86,3 +86,20 @@ describe("a damaged session", () => {
     });
   });
 });
+
+test.each(["purge", "end"] as const)(
+  "an order to %s those that are offline spares a client that has come to another node meanwhile",
+  async (order) => {
+    const { clock, world, s, inspector } = await start();
+    await s.disconnect();
+    for (const text of ["one", "two"]) await world.node(1).publish("t", text);
+    world.node(2).listMs = 1_000;
+    const ordered = inspector[order]({ state: "offline" }, all);
+    await clock.advance(100);
+    const back = await world.node(3).client("s").connect({ receiveMaximum: 1 });
+    expect(await clock.complete(ordered)).toMatchObject({ clientIds: [], spared: ["s"] });
+    back.puback(Number(back.take()[0]?.split(" ")[1]));
+    await clock.advance(100);
+    expect(back.take()).toEqual([expect.stringContaining("two")]);
+  },
+);
