@@ -36,6 +36,8 @@ export type MarkedWill = {
   readUs?: number;
   /** Where its writer was opened: a hook may have changed the topic. */
   writerTopic?: string;
+  /** As hooks have left it at the last attempt that got so far. */
+  hookedTopic?: string;
   /** A writer that was lost. */
   fencedEpoch?: number;
 };
@@ -247,8 +249,8 @@ export class WillFirer {
     const { key, record, attempts } = marked;
     // Out of order rather than not at all.
     if (key === undefined && attempts >= memoryAttemptsMax) return false;
-    const { topic } = record.will;
-    return this.#failedBefore(marked).some((other) => other.record.will.topic === topic);
+    const topics = topicsOf(marked);
+    return this.#failedBefore(marked).some((other) => !topics.isDisjointFrom(topicsOf(other)));
   }
 
   /** Other wills of its client that have failed here, and wait. */
@@ -288,6 +290,8 @@ export class WillFirer {
       hasGoneOut: async () =>
         record.writerEpoch !== 0 && (await store.hasAppended(stamp(), record.clientId)),
       stampFor: async (topic) => {
+        marked.hookedTopic = topic;
+        if (this.#isBehind(marked)) throw sessionErrors.willBehind();
         if (record.writerEpoch === 0) await this.#openWriter(marked, key, topic);
         return stamp();
       },
@@ -378,6 +382,11 @@ export class WillFirer {
     const { store } = this.#context;
     return this.#context.checkpointer(store.state(clientId)).writer;
   }
+}
+
+/** Before the hooks, and behind them where that is known. */
+function topicsOf({ record: { will }, hookedTopic = will.topic }: MarkedWill): Set<string> {
+  return new Set([will.topic, hookedTopic]);
 }
 
 function isFinal(error: unknown, { key, attempts }: MarkedWill): boolean {

@@ -73,3 +73,21 @@ test("a will whose topic has changed its database while it waited leaves no writ
   const tables = opens.mock.contexts as WriterTable[];
   expect(tables.map((table) => table.states())).toEqual([[], []]);
 });
+
+test("a later will waits for an earlier one that a hook moves to its topic, and that fails again", async () => {
+  const authorizePublish = (_: unknown, { topic }: { topic: string }) => {
+    if (topic === "b") world.store.refusal = undefined;
+    return { topic: "w" };
+  };
+  const world = await BrokerWorld.start({ hooks: [{ authorizePublish }] });
+  const loseFirst = await connectToLose(world, "a", "first");
+  world.store.refusal = full;
+  await loseFirst();
+  await world.advance(20_000);
+  const loseSecond = await connectToLose(world, "b", "second");
+  await loseSecond();
+  await world.advance(60_000);
+  const watcher = (await world.connect("watcher")).subscribe("w");
+  await world.advance();
+  expect(watcher.take().at(-1)).toContain("publish w second");
+});
