@@ -165,12 +165,20 @@ export class WillFirer {
     // Whatever their topics: hooks may lead them to one.
     const hasEarlier = marked.attempts++ === 0 && this.#failedBefore(marked).length > 0;
     if (hasEarlier) await this.#publishPending(clientId);
+    const hadWriter = marked.record.writerEpoch !== 0;
     try {
       if (this.#isBehind(marked)) throw sessionErrors.willBehind();
       if (!(await this.#isLeft(marked))) return;
       await wills.publishWill(will, clientId, user, this.#markOf(marked));
       counters.willsPublished++;
     } catch (error) {
+      // Its writer was forgotten: whether the will went out is not known, and it is owed.
+      if (isCodedError(error, "STORE_WRITER_FENCED")) {
+        marked.fencedEpoch = marked.record.writerEpoch;
+        marked.record.writerEpoch = 0;
+        // As behind a change of routes. A CONNECT waits for one attempt: this was none yet.
+        if (hadWriter) return this.publish(marked);
+      }
       if (!isFinal(error, marked)) {
         this.#retry(marked, error);
         return;
@@ -325,11 +333,6 @@ export class WillFirer {
     const { clientId } = record;
     counters.willsFailed++;
     if (attempts === 1) logger.warn("session.will_failed", { clientId, error });
-    // Its writer was forgotten: whether the will went out is not known, and it is owed.
-    if (isCodedError(error, "STORE_WRITER_FENCED")) {
-      marked.fencedEpoch = record.writerEpoch;
-      record.writerEpoch = 0;
-    }
     this.#add(marked);
     this.#planRetry(clientId);
   }

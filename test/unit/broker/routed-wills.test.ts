@@ -91,3 +91,20 @@ test("a later will waits for an earlier one that a hook moves to its topic, and 
   await world.advance();
   expect(watcher.take().at(-1)).toContain("publish w second");
 });
+
+test("a will whose topic has changed its database comes before what its client says next", async () => {
+  const world = await BrokerWorld.start();
+  const { operator } = world.store.inner as LocalStore;
+  const loseIt = await connectToLose(world, "d/state", "gone");
+  world.store.refusal = full;
+  await loseIt();
+  await world.advance(20_000);
+  await world.clock.complete(operator.createDatabase({ name: "d", shards: 1, topics: ["d/#"] }));
+  world.store.refusal = undefined;
+  const back = await world.connect("client", { properties: { sessionExpiryS: 600 } });
+  back.publish("d/state", "back", { qos: 1, id: 1, retain: true });
+  await world.advance(60_000);
+  const watcher = (await world.connect("watcher")).subscribe("d/state");
+  await world.advance();
+  expect(watcher.take().at(-1)).toContain("publish d/state back");
+});
