@@ -254,7 +254,7 @@ export class WillFirer {
 
   /** Of one that has failed for the same topic: there the later shall be the last word. */
   #isBehind(marked: MarkedWill): boolean {
-    const { key, record, attempts } = marked;
+    const { key, attempts } = marked;
     // Out of order rather than not at all.
     if (key === undefined && attempts >= memoryAttemptsMax) return false;
     const topics = topicsOf(marked);

@@ -26,7 +26,7 @@ test("it goes in small pages without a deadline, and names whom it has spared", 
   await runCli(["sessions", "end", "--backlog", "0", "--yes"], { ...io, clock: systemClock });
   expect(io.stdout().split("\n")).toEqual([
     ...["  a", "1 session ended", ""],
-    "22 sessions spared, for no match any more or none for certain:",
+    "22 sessions spared, for damage, no match any more or none for certain:",
     ...["b", ...many.slice(0, 19), "and 2 more; all with -o json"].map((name) => `  ${name}`),
     "",
   ]);

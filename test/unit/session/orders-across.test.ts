@@ -49,6 +49,7 @@ describe("a damaged session", () => {
     await clock.advance(100);
     expect(world.keys()).toEqual([]);
     expect(s.connected).toBe(false);
+    expect(late).toBeDefined();
   });
 
   test.each(["an operator", "a clean start"])(
@@ -66,6 +67,7 @@ describe("a damaged session", () => {
       await clock.advance(500);
       const anew = await world.node(3).client("s").connect({ clean: true });
       await anew.subscribe("t");
+      await clock.advance(500);
       const keys = world.keys();
       await clock.complete(slow);
       expect(world.keys()).toEqual(keys);
