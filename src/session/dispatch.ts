@@ -158,6 +158,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
     for (const [entry, { shard, timeUs }] of this.#held) {
       if (timeUs > (this.#cursor.get(shard) ?? 0)) continue;
       this.#held.delete(entry);
+      this.#recovered?.delete(`${shard}:${timeUs}`);
       this.#parts.outbound.table.forgotten(entry);
     }
   }
@@ -473,11 +474,10 @@ export class Dispatch implements SubscriberPort<Subscription> {
 
   /** 0: nothing waits for these. Before there is a reader anything may. */
   #waitingUntilUs(shard: number, subscriptions: readonly Subscription[]): number {
-    const subscriber = this.#subscriber;
-    if (subscriber === undefined) return this.#context.store.tail().get(shard) ?? 0;
+    if (this.#subscriber === undefined) return this.#context.store.tail().get(shard) ?? 0;
     let untilUs = 0;
     for (const { filter } of subscriptions) {
-      untilUs = Math.max(untilUs, subscriber.waitingOf(filter)?.get(shard) ?? 0);
+      untilUs = Math.max(untilUs, this.#subscriber.waitingOf(filter)?.get(shard) ?? 0);
     }
     return untilUs;
   }
