@@ -412,6 +412,7 @@ export class Broker implements ConnectionOwner {
     const { clock, version = "", memoryBytes = () => 0 } = this.#components;
     const { durable, connected } = this.sessions.counts();
     const { qos0Dropped, backlogDropped } = this.sessions.counters;
+    const { memorySubscriptions, table } = this.sessions.totals;
     const away = Math.max(0, durable - durableConnected);
     this.#clientsMax = Math.max(this.#clientsMax, connected + away);
     return {
@@ -423,7 +424,7 @@ export class Broker implements ConnectionOwner {
       uptimeS: (clock.elapsedMs() - this.#startedMs) / 1000,
       durableSessions: durable,
       durableConnected,
-      liveFilters: this.#live.filterCount,
+      subscriptions: memorySubscriptions.count + table.subscriptionCount,
       memoryBytes: memoryBytes(),
     };
   }

@@ -15,7 +15,8 @@ export type SysFacts = {
   readonly clientsMax: number;
   /** For want of room. What finds a connection full and waits is not among them. */
   readonly deliveriesDropped: number;
-  readonly liveFilters: number;
+  /** Of all sessions, connected or away. */
+  readonly subscriptions: number;
   readonly memoryBytes: number;
 };
 
@@ -55,7 +56,7 @@ export function* sysValues(facts: SysFacts): Iterable<readonly [topic: string, v
     "messages/stored": counters.publishesStored,
     "bytes/received": counters.bytesReceived,
     "bytes/sent": counters.bytesSent,
-    "subscriptions/count": facts.liveFilters,
+    "subscriptions/count": facts.subscriptions,
     "heap/current": facts.memoryBytes,
   };
   for (const [name, value] of Object.entries(values)) yield [`$SYS/broker/${name}`, String(value)];

@@ -259,6 +259,9 @@ export interface Sessions {
     readonly memoryQueues: { readonly sizeBytes: number };
     readonly unackedCopies: { readonly sizeBytes: number };
     readonly inFlightTotal: { readonly count: number };
+    /** Subscriptions of sessions in memory, and of durable ones. */
+    readonly memorySubscriptions: { readonly count: number };
+    readonly table: { readonly subscriptionCount: number };
   };
   /** They grow as readers fall behind into queues in memory, work them off, or lose messages. */
   readonly counters: Readonly<

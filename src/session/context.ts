@@ -34,6 +34,8 @@ export type SessionContext = {
   readonly memoryQueues: MemoryQueues;
   readonly unackedCopies: UnackedCopies;
   readonly inFlightTotal: InFlightTotal;
+  /** Of sessions in memory that have not stopped. */
+  readonly memorySubscriptions: { count: number };
   readonly bodies: RecentBodies;
   readonly trimPlaces: TrimPlaces;
   readonly retainedPace: RetainedPace;

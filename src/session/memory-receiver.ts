@@ -120,6 +120,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost, Resends
         return { subscription, reasonCode: quotaExceeded, isNew: false };
       }
       if (isNew) budget.add(filter);
+      if (isNew && !this.#stopped) this.#context.memorySubscriptions.count++;
       this.#subscriptions.set(filter, subscription);
       if (!this.#stopped) this.#listen(subscription);
       if (asksRetained(subscription, isNew)) this.#jobs.create(filter);
@@ -163,6 +164,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost, Resends
     const existed = filters.map((filter) => {
       if (!this.#subscriptions.delete(filter)) return false;
       this.#budget?.remove(filter);
+      if (!this.#stopped) this.#context.memorySubscriptions.count--;
       if (sharedTopicFilter(filter) === undefined) this.#context.live.remove(this, filter);
       else this.#shared?.leave(filter);
       this.#jobs.remove(filter);
@@ -225,6 +227,7 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost, Resends
   stop(): void {
     if (this.#stopped) return;
     this.#stopped = true;
+    this.#context.memorySubscriptions.count -= this.#subscriptions.size;
     this.#jobs.stop();
     this.#outbound.stop();
     while (this.#waiting.size > 0) this.#shift();

@@ -37,6 +37,7 @@ type Totals = Pick<
   | "memoryQueues"
   | "unackedCopies"
   | "inFlightTotal"
+  | "memorySubscriptions"
   | "bodies"
   | "trimPlaces"
   | "retainedPace"
@@ -54,6 +55,7 @@ export function createTotals({
     memoryQueues: new MemoryQueues(settings),
     unackedCopies: new UnackedCopies(settings, counters),
     inFlightTotal: new InFlightTotal(settings.inflightTotalMax, clock, counters),
+    memorySubscriptions: { count: 0 },
     bodies: new RecentBodies(settings.recentBodyBytesMax, counters),
     trimPlaces: new TrimPlaces(settings.backlogMax, counters),
     retainedPace: new RetainedPace({ settings, clock, counters, logger }),

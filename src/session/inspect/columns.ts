@@ -52,6 +52,7 @@ export class SessionColumns {
   readonly #others = new ListColumn();
   readonly #otherNames = new NameTable();
   #deletedCount = 0;
+  #subscriptionCount = 0;
 
   constructor(interest: CountedFilters) {
     this.#interest = interest;
@@ -64,6 +65,10 @@ export class SessionColumns {
   /** While it stays the same, no row has gone to another client. */
   get deletedCount(): number {
     return this.#deletedCount;
+  }
+
+  get subscriptionCount(): number {
+    return this.#subscriptionCount;
   }
 
   hasName(row: number): boolean {
@@ -155,12 +160,14 @@ export class SessionColumns {
 
   /** REQUIRES: it is not subscribed. */
   addFilter(row: number, filter: string, counted: FilterRow | undefined): void {
+    this.#subscriptionCount++;
     if (counted === undefined) this.#others.add(row, this.#otherNames.intern(filter, row));
     else this.#counted.add(row, counted);
   }
 
   /** REQUIRES: it is subscribed. */
   deleteFilter(row: number, filter: string): void {
+    this.#subscriptionCount--;
     const other = this.#otherNames.find(filter, row);
     if (other === noRow) {
       this.#counted.delete(row, this.#interest.rowOf(filter) ?? noRow);

@@ -35,6 +35,11 @@ export class SessionTable {
     return this.#columns.levels.size;
   }
 
+  /** Of all its sessions. */
+  get subscriptionCount(): number {
+    return this.#columns.subscriptionCount;
+  }
+
   get(clientId: string): TableEntry | undefined {
     const level = keyLevel(clientId);
     const row = this.#rowAt(level);

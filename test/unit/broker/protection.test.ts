@@ -477,6 +477,31 @@ describe("the broker's own topics", () => {
     expect(c.take().at(-1)).toBe(`publish ${topic} 1 q0 retain`);
   });
 
+  test("subscriptions are counted for each session, also shared ones and of who is away", async () => {
+    const world = await BrokerWorld.start();
+    const [one, two] = [await world.connect("one"), await world.connect("two")];
+    const [away, stays] = [
+      await world.connect("away", durable),
+      await world.connect("stays", durable),
+    ];
+    for (const client of [one, two, away, stays]) {
+      client.subscribe("t", {}, 1).subscribe("t", {}, 2).subscribe("$share/g/t", {}, 3);
+    }
+    await world.advance(500);
+    away.drop();
+    const count = async () => {
+      await world.advance(500);
+      const c = (await world.connect("c")).subscribe("$SYS/broker/subscriptions/count");
+      await world.advance();
+      return Number(c.take().at(-1)!.split(" ")[2]) - 1;
+    };
+    expect(await count()).toBe(8);
+    one.unsubscribe("t");
+    two.drop();
+    await world.connect("away", { cleanStart: true });
+    expect(await count()).toBe(3);
+  });
+
   test("what waits for a slow reader does not count as dropped; what is lost does", async () => {
     const sessions = { inflightBytesMax: 64 * 1024 * 1024 };
     const world = await BrokerWorld.start({ isWhole: true, sessions });
