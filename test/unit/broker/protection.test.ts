@@ -496,7 +496,7 @@ describe("the broker's own topics", () => {
       return Number(c.take().at(-1)!.split(" ")[2]) - 1;
     };
     expect(await count()).toBe(8);
-    one.unsubscribe("t");
+    one.say({ type: "unsubscribe", packetId: 4, filters: ["t"], properties: {} });
     two.drop();
     await world.connect("away", { cleanStart: true });
     expect(await count()).toBe(3);

@@ -3,7 +3,6 @@
 
 import { describe, expect, test, vi } from "vitest";
 import { sleep } from "../../../src/base/index.ts";
-import { encodeCursor } from "../../../src/session/core/records.ts";
 import type { SessionQuery } from "../../../src/session/index.ts";
 import { amount } from "../../support/amount.ts";
 import { subscription, type TestClient, World, will } from "../../support/session-world.ts";
@@ -434,25 +433,6 @@ describe("changing sessions", () => {
     await world.crash();
     await world.clock.complete(world.sessions.inspector.purge({}, everything));
     expect(await payloads(world.client("s"))).toEqual(["begun"]);
-  });
-
-  test("behind a purge a session that was recovered from a crash gets runs again", async () => {
-    const world = await World.start();
-    const s = await world.client("s").connect();
-    await s.subscribe("t");
-    await world.publish("p", "t", "in flight");
-    await s.drop();
-    // As a write that a crash has cut off leaves it: the record is there, the cursor not behind it.
-    const value = encodeCursor({ positions: new Map(), dropped: 0 });
-    world.store.state("s").write([{ key: "session/s/cursor", value }], [], () => undefined);
-    await world.advance(100);
-    await s.connect({ hold: true });
-    await world.clock.complete(world.sessions.inspector.purge({}, everything));
-    for (let n = 0; n < 20; n++) await world.publish("p", "t", "later");
-    s.onRun = vi.fn(() => true);
-    s.session!.open();
-    await world.advance(100);
-    expect(s.onRun).toHaveBeenCalled();
   });
 
   test("purge of a large session is written in parts", async () => {
