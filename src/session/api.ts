@@ -259,6 +259,9 @@ export interface Sessions {
     readonly memoryQueues: { readonly sizeBytes: number };
     readonly unackedCopies: { readonly sizeBytes: number };
     readonly inFlightTotal: { readonly count: number };
+    /** Subscriptions of sessions in memory, and of durable ones. */
+    readonly memorySubscriptions: { readonly count: number };
+    readonly table: { readonly subscriptionCount: number };
   };
   /** They grow as readers fall behind into queues in memory, work them off, or lose messages. */
   readonly counters: Readonly<
@@ -460,7 +463,7 @@ export type BacklogPage = {
 /** What an operation on several sessions did, or would do (`dryRun`). */
 export type SessionsChanged = {
   readonly clientIds: readonly string[];
-  /** Found, and left as they are: they match no more, or that is not certain. */
+  /** Found, and left as they are: they match no more, that is not certain, or they are damaged. */
   readonly spared: readonly string[];
   /** Go on with it; undefined = all that match were met. */
   readonly next: string | undefined;

@@ -36,6 +36,8 @@ export type MarkedWill = {
   readUs?: number;
   /** Where its writer was opened: a hook may have changed the topic. */
   writerTopic?: string;
+  /** As hooks have left it at the last attempt that got so far. */
+  hookedTopic?: string;
   /** A writer that was lost. */
   fencedEpoch?: number;
 };
@@ -163,12 +165,20 @@ export class WillFirer {
     // Whatever their topics: hooks may lead them to one.
     const hasEarlier = marked.attempts++ === 0 && this.#failedBefore(marked).length > 0;
     if (hasEarlier) await this.#publishPending(clientId);
+    const hadWriter = marked.record.writerEpoch !== 0;
     try {
       if (this.#isBehind(marked)) throw sessionErrors.willBehind();
       if (!(await this.#isLeft(marked))) return;
       await wills.publishWill(will, clientId, user, this.#markOf(marked));
       counters.willsPublished++;
     } catch (error) {
+      // Its writer was forgotten: whether the will went out is not known, and it is owed.
+      if (isCodedError(error, "STORE_WRITER_FENCED")) {
+        marked.fencedEpoch = marked.record.writerEpoch;
+        marked.record.writerEpoch = 0;
+        // As behind a change of routes. A CONNECT waits for one attempt: this was none yet.
+        if (hadWriter) return this.publish(marked);
+      }
       if (!isFinal(error, marked)) {
         this.#retry(marked, error);
         return;
@@ -244,11 +254,11 @@ export class WillFirer {
 
   /** Of one that has failed for the same topic: there the later shall be the last word. */
   #isBehind(marked: MarkedWill): boolean {
-    const { key, record, attempts } = marked;
+    const { key, attempts } = marked;
     // Out of order rather than not at all.
     if (key === undefined && attempts >= memoryAttemptsMax) return false;
-    const { topic } = record.will;
-    return this.#failedBefore(marked).some((other) => other.record.will.topic === topic);
+    const topics = topicsOf(marked);
+    return this.#failedBefore(marked).some((other) => !topics.isDisjointFrom(topicsOf(other)));
   }
 
   /** Other wills of its client that have failed here, and wait. */
@@ -288,6 +298,8 @@ export class WillFirer {
       hasGoneOut: async () =>
         record.writerEpoch !== 0 && (await store.hasAppended(stamp(), record.clientId)),
       stampFor: async (topic) => {
+        marked.hookedTopic = topic;
+        if (this.#isBehind(marked)) throw sessionErrors.willBehind();
         if (record.writerEpoch === 0) await this.#openWriter(marked, key, topic);
         return stamp();
       },
@@ -321,11 +333,6 @@ export class WillFirer {
     const { clientId } = record;
     counters.willsFailed++;
     if (attempts === 1) logger.warn("session.will_failed", { clientId, error });
-    // Its writer was forgotten: whether the will went out is not known, and it is owed.
-    if (isCodedError(error, "STORE_WRITER_FENCED")) {
-      marked.fencedEpoch = record.writerEpoch;
-      record.writerEpoch = 0;
-    }
     this.#add(marked);
     this.#planRetry(clientId);
   }
@@ -378,6 +385,11 @@ export class WillFirer {
     const { store } = this.#context;
     return this.#context.checkpointer(store.state(clientId)).writer;
   }
+}
+
+/** Before the hooks, and behind them where that is known. */
+function topicsOf({ record: { will }, hookedTopic = will.topic }: MarkedWill): Set<string> {
+  return new Set([will.topic, hookedTopic]);
 }
 
 function isFinal(error: unknown, { key, attempts }: MarkedWill): boolean {

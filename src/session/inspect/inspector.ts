@@ -50,7 +50,7 @@ import {
 import type { Turnstile } from "../turnstile.ts";
 import { type Backlog, backlogPage, countBacklog, readWith } from "./backlog.ts";
 import { hasBacklog, isBacklogCertain, isMatch, type TableEntry, waitingBehind } from "./entry.ts";
-import { readLeftStates } from "./left-states.ts";
+import { learnStates } from "./left-states.ts";
 import { checkedCount } from "./page.ts";
 import type { SessionTable } from "./table.ts";
 import { gentleSlices, searchSlices } from "./turns.ts";
@@ -75,8 +75,6 @@ type Owners = {
 const administrativeAction = 0x98;
 /** Sessions read or changed at the same time. */
 const lanesMax = 16;
-/** Of each shard, 1,000 keys together: about what a search does in a turn beside a checkpoint. */
-const pageLanesMax = 8;
 const behindShownMax = 3;
 /** Of one order. Each but the last has lost to another CONNECT: its client is in a loop. */
 const attemptsMax = 8;
@@ -94,7 +92,7 @@ export class Inspector implements SessionInspector {
 
   async list(query: SessionQuery, page: PageRequest): Promise<SessionPage> {
     const { found, next, total } = await this.#find(query, page);
-    if (!asksState(query)) await this.#learn(found);
+    if (!asksState(query)) await learnStates(this.#parts.context, found);
     const sessions: SessionSummary[] = [];
     // Together: each read waits for turns of the loop, which others may make long.
     for (let at = 0; at < found.length; at += lanesMax) {
@@ -110,7 +108,7 @@ export class Inspector implements SessionInspector {
   async get(clientId: string): Promise<SessionDetail | undefined> {
     const entry = this.#parts.table.get(clientId);
     if (entry === undefined) return undefined;
-    await this.#learn([entry]);
+    await learnStates(this.#parts.context, [entry]);
     const stored = await this.#read(clientId);
     const summary = await this.#summaryOf(entry);
     if (stored === undefined || summary === undefined) return undefined;
@@ -144,10 +142,16 @@ export class Inspector implements SessionInspector {
   /** One session must not keep a list from showing the others. */
   #unlessDamaged<T>(clientId: string, read: Promise<T>): Promise<T | undefined> {
     return read.catch((error: unknown) => {
-      if (!isCodedError(error, "SESSION_RECORD_CORRUPT")) throw error;
-      this.#parts.context.logger.error("session.record_corrupt", { clientId, error });
+      if (!this.#reportDamage(clientId, error)) throw error;
       return undefined;
     });
+  }
+
+  /** False: it is another error. */
+  #reportDamage(clientId: string, error: unknown): boolean {
+    if (!isCodedError(error, "SESSION_RECORD_CORRUPT")) return false;
+    this.#parts.context.logger.error("session.record_corrupt", { clientId, error });
+    return true;
   }
 
   mayHave(clientId: string, isWanted: (filter: string) => boolean): boolean {
@@ -226,7 +230,7 @@ export class Inspector implements SessionInspector {
     for (const entry of table.all()) {
       const pause = slices.looked(1 + entry.counted.length);
       if (pause !== undefined) await pause;
-      await this.#learn([entry]);
+      await learnStates(context, [entry]);
       const waiting = waitingBehind(entry, context.store, context.clock.wallUs());
       // One that has stopped reads nothing, and shows no backlog until it is closed.
       const isStopped = this.#parts.attached(entry.clientId)?.isStopped === true;
@@ -317,7 +321,7 @@ export class Inspector implements SessionInspector {
   async #find(query: SessionQuery, page: PageRequest) {
     const { table, context } = this.#parts;
     const countMax = checkedCount(page);
-    if (asksState(query)) await this.#learn(table.unknown());
+    if (asksState(query)) await learnStates(context, table.unknown());
     const found: TableEntry[] = [];
     let total = 0;
     let next: string | undefined;
@@ -338,20 +342,6 @@ export class Inspector implements SessionInspector {
       else next ??= found.at(-1)?.clientId;
     }
     return { found, next, total };
-  }
-
-  /** Reads what only the store knows: of a session at another node each time, else once. */
-  async #learn(entries: readonly TableEntry[]): Promise<void> {
-    const lanes = new Lanes(lanesMax);
-    const unknown = entries.filter((entry) => entry.isUnknown);
-    if (unknown.length === 0) return;
-    for (const entry of await readLeftStates(this.#parts.context.store, unknown, pageLanesMax)) {
-      await lanes.run(async () => {
-        const stored = await this.#read(entry.clientId).catch(() => undefined);
-        if (stored !== undefined) entry.learned(closedStateOf(stored));
-      });
-    }
-    await lanes.idle();
   }
 
   async #summaryOf(entry: TableEntry): Promise<SessionSummary | undefined> {
@@ -401,6 +391,7 @@ export class Inspector implements SessionInspector {
     const { store, clock } = context;
     const lanes = new Lanes(lanesMax);
     const spared = new Set<string>();
+    const isOfMany = query.clientId === undefined;
     let failure: unknown;
     const change = async (clientId: string): Promise<CameBack | undefined> => {
       // Who has come back, or has read on, since it was found may not be what was asked for.
@@ -417,7 +408,9 @@ export class Inspector implements SessionInspector {
     for (const clientId of clientIds) {
       await lanes.run(() =>
         this.#retried(clientId, () => change(clientId)).catch((error: unknown) => {
-          failure ??= error;
+          // One that cannot be read must not keep the order from the pages behind it.
+          if (isOfMany && this.#reportDamage(clientId, error)) spared.add(clientId);
+          else failure ??= error;
         }),
       );
     }
@@ -443,13 +436,15 @@ export class Inspector implements SessionInspector {
       await attached.skipBacklog();
       return;
     }
+    const hasCome = this.#watchAway(clientId);
     const isHandedOver = async (): Promise<boolean> =>
       (await this.#operate({ what: "purge", clientId, filter: "" })) !== undefined;
     if (await isHandedOver()) return;
     const { context, table } = this.#parts;
-    return this.#inTurn(clientId, async (stored): Promise<undefined> => {
+    return this.#inTurn(clientId, async (stored): Promise<CameBack | undefined> => {
       const { keys, dropped } = stored;
-      // Its client may have come to another node since.
+      if (hasCome()) return cameBack;
+      // Its client may have gone on to another node since.
       if (stored.closed === undefined && (await isHandedOver())) return;
       if (context.store.isShared) await context.groups.release?.(clientId);
       const cursor = context.store.tail();
@@ -471,7 +466,14 @@ export class Inspector implements SessionInspector {
       ];
       await this.#write(clientId, () => ({ writes, guards: unchangedGuardsOf(stored) }));
       table.closed(clientId, state);
+      return undefined;
     });
+  }
+
+  /** Tells whether a client that is away now has connected to another node since. */
+  #watchAway(clientId: string): () => boolean {
+    const isElsewhere = (): boolean => this.#parts.table.get(clientId)?.elsewhere !== undefined;
+    return isElsewhere() ? () => false : isElsewhere;
   }
 
   async #giveUpOne(clientId: string, shards: readonly number[]): Promise<CameBack | undefined> {
@@ -511,22 +513,23 @@ export class Inspector implements SessionInspector {
   async #endOne(clientId: string): Promise<CameBack | undefined> {
     const attached = this.#parts.attached(clientId);
     if (attached !== undefined) return this.#endAttached(attached);
+    const hasCome = this.#watchAway(clientId);
     // Where its node cannot be asked, what that still writes is refused.
     const ended = this.#operate({ what: "end", clientId, filter: "" }).catch(() => undefined);
     if ((await ended) !== undefined) return;
-    return this.#whileAway(clientId, () => this.#endStored(clientId));
+    return this.#whileAway(clientId, () => this.#endStored(clientId, hasCome));
   }
 
-  /** What damage has left goes as by a clean start. Not on a cluster, where that has no guard. */
-  async #endStored(clientId: string): Promise<undefined> {
-    const { closing, context, table } = this.#parts;
-    const isAlone = context.owner === undefined;
-    const read = this.#read(clientId);
-    const stored = await (isAlone ? this.#unlessDamaged(clientId, read) : read);
+  /** What damage has left goes as by a clean start. */
+  async #endStored(clientId: string, hasCome: () => boolean): Promise<CameBack | undefined> {
+    const { closing, table } = this.#parts;
+    const stored = await this.#unlessDamaged(clientId, this.#read(clientId));
+    if (hasCome()) return cameBack;
     if (stored !== undefined) await closing.end(stored);
-    else if (isAlone && table.get(clientId) !== undefined) {
+    else if (table.get(clientId) !== undefined) {
       await closing.erase(clientId, { reason: "an operator has ended it" });
     }
+    return undefined;
   }
 
   /** A close or a takeover that came first has let it live on: then it is ended where it is now. */
