@@ -55,7 +55,10 @@ export const exportCommand: Command = askCommand({
     if (begun.kind !== "export") throw cliErrors.usage({ reason: `${begun.id} is no export` });
     const ended = await finished(admin, begun, input.io);
     const sizeBytes = await fetchTo(out, ended, input);
-    await admin.removeTask({ params: { task: ended.id } });
+    await admin.removeTask({ params: { task: ended.id } }).catch((error: unknown) => {
+      const help = `\`tasks forget ${ended.id}\` removes it`;
+      input.io.error(`the node may still have its copy (${toError(error).message}): ${help}\n`);
+    });
     const messages = Number(ended.report?.messages ?? 0);
     const gone = Number(ended.report?.gone ?? 0);
     const missed = Number(ended.report?.missed ?? 0);

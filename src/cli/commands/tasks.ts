@@ -5,7 +5,16 @@ import type { AdminClient, Task } from "../../admin/client.ts";
 import { sleep } from "../../base/clock.ts";
 import { isCodedError } from "../../base/errors.ts";
 import { type AskInput, argument, askCommand, type Shown } from "../admin/ask.ts";
-import { bytes, type Column, factsOf, grouped, span, tableOfNodes } from "../admin/output.ts";
+import {
+  bytes,
+  type Column,
+  factsOf,
+  formatOf,
+  grouped,
+  printed,
+  span,
+  tableOfNodes,
+} from "../admin/output.ts";
 import type { Command, CommandFamily, Io } from "../command.ts";
 import { cliErrors } from "../errors.ts";
 
@@ -166,7 +175,10 @@ async function runTask(input: AskInput, kind: "verify" | "compact" | "repack"): 
   const ended = await finished(admin, begun, io);
   const findings = ended.report?.findings;
   if (Array.isArray(findings) && findings.length > 0) {
-    io.error(`${taskText(ended)}`);
+    const format = formatOf(input);
+    const text = printed(format, ended, () => taskText(ended));
+    if (format === "table") io.error(text);
+    else io.out(text);
     throw cliErrors.taskFailed({ task: ended.id, reason: `${findings.length} findings` });
   }
   return { value: ended, table: () => taskText(ended) };

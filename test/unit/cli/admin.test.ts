@@ -285,6 +285,9 @@ test("a verify that finds damage ends with 1 and says where", async () => {
   expect(code).toBe(1);
   expect(error).toContain("bad checksum");
   expect(error).toContain("did not end well: 1 findings");
+  const forProgram = await run(["verify", "--shard", "1", "-o", "json"]);
+  expect(forProgram.code).toBe(1);
+  expect(JSON.parse(forProgram.out).report.findings).toMatchObject([{ reason: "bad checksum" }]);
 });
 
 test("long work is waited for with a bar in a terminal, and without one to a pipe", async () => {

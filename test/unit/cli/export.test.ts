@@ -55,6 +55,19 @@ test("the node forgets an export only when the file and its name are durable", (
     expect(steps).toEqual(["fetched", "file", folder, "forgotten"]);
   }));
 
+test("an export that is whole is told as such, also where the node does not forget it", () =>
+  withTemporaryFolder(async (folder) => {
+    stubNode("{}\n");
+    const answer = fetch;
+    vi.stubGlobal("fetch", (url: string, init: RequestInit) =>
+      init.method === "DELETE" ? Promise.reject(new Error("reset")) : answer(url, init),
+    );
+    const { io, exit } = run(exportCommand, ["--task", "e", "--out", `${folder}/all`]);
+    expect(await exit).toBe(0);
+    expect(io.stdout()).toContain(`in ${folder}/all`);
+    expect(io.stderr()).toContain("tasks forget e");
+  }));
+
 test.each(["writeFileSync", "fsyncSync"] as const)(
   "a full volume at %s is told as such, with the way to the export that the node keeps",
   (call) =>
