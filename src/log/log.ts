@@ -254,16 +254,19 @@ class Log implements WriteAheadLog {
     // One that was free when it ended stays until the next release.
     const oldest = this.#segments.find(({ pins }) => pins.size > 0);
     if (oldest === undefined) return undefined;
-    let bytes = 0;
-    for (const { order, endOffset } of this.#segments)
-      if (order >= oldest.order) bytes += endOffset;
+    let [bytes, oversizeBytes] = [0, 0];
+    for (const { order, endOffset, sizeBytes } of this.#segments) {
+      if (order < oldest.order) continue;
+      bytes += endOffset;
+      if (sizeBytes > this.#place.settings.segmentBytes) oversizeBytes += sizeBytes - endOffset;
+    }
     let shard = -1;
     for (const candidate of oldest.pins.keys()) {
       if (shard < 0 || this.bytesSinceRelease(candidate) > this.bytesSinceRelease(shard)) {
         shard = candidate;
       }
     }
-    return { shard, bytes };
+    return { shard, bytes, oversizeBytes };
   }
 
   async copyBacklog(shard: number, path: string): Promise<LogRange | undefined> {

@@ -128,6 +128,8 @@ export type LogPin = {
   readonly shard: number;
   /** Log bytes from the start of that segment to the end of the log. */
   readonly bytes: number;
+  /** What is empty in those of its segments that were made under a larger `segmentBytes`. */
+  readonly oversizeBytes: number;
 };
 
 export type VisitRecord = (record: LogRecord) => void | Promise<void>;

@@ -116,7 +116,7 @@ export class GroupFreeing {
       if (log.generations.oldest.number !== number) return this.#checkpoint(log.shard);
     }
     // or for a log that is stuck here: all members would lose all that they have.
-    if (this.#isLogLong(group)) group.counters.sacrificesPutOff++;
+    if (this.#isLogLong(group) || this.#hasMuchSpare(group)) group.counters.sacrificesPutOff++;
     else if (await this.#sacrifice(look, led)) return true;
     await sleep(this.#parts.clock, stuckPauseMs);
     return true;

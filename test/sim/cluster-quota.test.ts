@@ -142,3 +142,39 @@ test("drop_oldest goes on beside a shard that has no majority", async () => {
     await clock.advance(100);
   }
 });
+
+test.each(["refuse", "drop_oldest"])(
+  "segments that were made for a larger quota go, and no message for them: %s",
+  async (onFull) => {
+    const configOf = (group: object) => ({
+      databases: { messages: { shards: 1 }, state: { shards: 1 } },
+      log: { segmentBytes: "32MiB" },
+      store: {},
+      groups: { default: group },
+    });
+    const cluster = new MqttCluster(1, configOf({ quota: "1GiB" }));
+    onTestFinished(() => cluster.end());
+    await cluster.start();
+    const { clock, machines } = cluster;
+    const stores = () => machines.map(({ parts }) => parts!.store);
+    await clock.advance(20_000);
+    // The first segment is a small one.
+    for (let n = 0; n < 18; n++) {
+      await clock.complete(append(stores()[0]!, appendRequest("a", "x".repeat(250_000))));
+    }
+    await clock.complete(stores()[0]!.rotate());
+    for (let n = 0; n < 8; n++) {
+      await clock.complete(append(stores()[0]!, appendRequest("a", "x", { publisher: `p${n}` })));
+    }
+    cluster.end();
+
+    const lowered = new MqttCluster(1, configOf({ quota: "32MiB", onFull }));
+    for (const each of machines) each.settings = lowered.machine(each.name).settings;
+    await cluster.start();
+    for (const store of stores()) store.useConsumed(async () => new Map());
+    await clock.advance(20_000);
+    for (const { counters, refusal } of stores()) {
+      expect([counters.generationsSacrificed, refusal]).toEqual([0, undefined]);
+    }
+  },
+);

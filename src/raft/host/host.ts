@@ -500,8 +500,9 @@ export class RaftHost {
   /** It goes from its oldest end: a group at rest would keep all that the others write, for ever. */
   #shortenLog(): void {
     const pin = this.#components.log.pinnedBy();
-    if (pin === undefined || pin.bytes <= this.#settings.logBytesMax) return;
-    this.#groups.get(pin.shard)?.giveWay(pin.bytes);
+    if (pin === undefined) return;
+    const keptBytes = pin.bytes + pin.oversizeBytes;
+    if (keptBytes > this.#settings.logBytesMax) this.#groups.get(pin.shard)?.giveWay(keptBytes);
   }
 
   #wake(group: Group): void {
