@@ -22,6 +22,7 @@ import {
   MemberTable,
   type RecoveryPlace as Place,
   type ReplicaReport,
+  readFormerNodeMax,
   readIdentity,
   recoveryConfirmation,
   reviveLife,
@@ -100,9 +101,18 @@ export function recoverMember(
   });
 }
 
-async function leaveMembersBehind({ disk, dir }: Place, random: Random): Promise<void> {
-  const members = (await MemberTable.open(disk, dir)).all();
-  await reviveLife(disk, dir, random, Math.max(...members.map(({ node }) => node)));
+async function leaveMembersBehind(place: Place, random: Random): Promise<void> {
+  await reviveLife(place.disk, place.dir, random, await nodeMaxOf(place));
+}
+
+/** A recovery of the whole member has not come to its last step. */
+async function isCutOff(place: Place, replicas: readonly ReplicaReport[]): Promise<boolean> {
+  if (!replicas.some(({ group, isForced }) => group === rosterGroup && isForced)) return false;
+  return (await readFormerNodeMax(place.disk, place.dir)) < (await nodeMaxOf(place));
+}
+
+async function nodeMaxOf({ disk, dir }: Place): Promise<number> {
+  return Math.max(...(await MemberTable.open(disk, dir)).all().map(({ node }) => node));
 }
 
 async function withLog<T>(
@@ -163,7 +173,8 @@ async function survey(
   const hasRoster = all.some(({ group }) => group === rosterGroup);
   const lifeFault = await findLifeFault(place.disk, place.dir);
   const barred = (lifeFault && startFaults[lifeFault]) ?? (isShort ? logShort : undefined);
-  const isDone = !barred && empty.length === 0 && held.every((each) => isAlone(each));
+  const isForced = empty.length === 0 && held.every((each) => isAlone(each));
+  const isDone = !barred && isForced && !(await isCutOff(place, replicas));
   const fault =
     (hasRoster ? undefined : `it has no replica of the roster; ${elsewhere}`) ??
     (lacking === undefined ? undefined : `it holds no shard ${lacking} of messages`) ??

@@ -30,6 +30,7 @@ export {
   type Life,
   type LifeFault,
   type OwnLife,
+  readFormerNodeMax,
   renewLife,
   retireLife,
   reviveLife,

@@ -101,6 +101,22 @@ test("a backup that was recovered goes on when a member of before calls it a cop
   expect(await three.values(backup)).toEqual(["alone", "before"]);
 });
 
+test("a recovery that is cut off behind its last group is ended by a repeat", async () => {
+  const three = await started("cut off");
+  const backup = await copyOf(three.a, three);
+  await three.clock.advance(31_000);
+  const heal = backup.disk.inject({ on: "write", path: /starts/, fails: "EIO", times: Infinity });
+  await expect(three.recover(backup)).rejects.toMatchObject({ code: "DISK_IO_FAILED" });
+  heal();
+  await three.recover(backup);
+  for (const each of three.machines) each.end("power");
+  three.machines = [backup];
+  await three.start();
+  three.b.start();
+  await three.clock.advance(5_000);
+  expect(backup.failure).toBeUndefined();
+});
+
 test("members that a recovery has left behind say so, and the way out, when they are started", async () => {
   const three = await started("left behind");
   const { a, b, c, clock } = three;

@@ -124,6 +124,12 @@ export async function readLogFlush(disk: Disk, dir: string): Promise<number> {
   return (await withStarts(disk, dir, readLast))?.logFlush ?? 0;
 }
 
+/** Members up to this number were left behind by a recovery; 0: none. */
+export async function readFormerNodeMax(disk: Disk, dir: string): Promise<number> {
+  if (!(await disk.exists(startsPath(dir)))) return 0;
+  return (await withStarts(disk, dir, readLast))?.formerNodeMax ?? 0;
+}
+
 /**
  * Takes a stopped directory whose files were copied for the original; false if nothing spoke against
  * that. Peers that have heard of a later start still refuse it.

@@ -53,6 +53,8 @@ export type ReplicaReport = {
   readonly damage: string | undefined;
   /** How it knows that others had more; undefined is no word that they had not. */
   readonly old?: string | undefined;
+  /** It was recovered, and has not led since. */
+  readonly isForced?: true;
 };
 
 /** Reads the moment of a command. */
@@ -245,7 +247,10 @@ function reportOf(boot: GroupBoot, siteId: string, timeOf: TimeOf | undefined): 
   const last = raft.entries.at(-1) ?? base;
   const change = raft.entries.findLast((entry) => entry.kind === "membership");
   const command = raft.entries.findLast((entry) => entry.kind === "command");
+  // A leader begins its term with another kind of entry.
+  const isForced = change === last && last.term > (raft.entries.at(-2) ?? base).term;
   return {
+    ...(isForced && { isForced }),
     group: meta.group,
     node: meta.node,
     siteId,
