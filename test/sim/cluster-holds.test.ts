@@ -1,5 +1,9 @@
-import { expect, onTestFinished, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
+import { Spread } from "../../src/cluster/spread.ts";
+import { encodeQuestion } from "../../src/store/far/questions.ts";
+import { nodeOf } from "../support/cluster-three.ts";
 import { ReplicaThree } from "../support/replica-three.ts";
+import { SpreadFive } from "../support/spread-five.ts";
 import { append, appendRequest } from "../support/store-calls.ts";
 
 test.each([0, 1, 2, 3])("a hold loses nothing to a drop that is asked %i ms later", async (ms) => {
@@ -18,4 +22,26 @@ test.each([0, 1, 2, 3])("a hold loses nothing to a drop that is asked %i ms late
   expect(operator.holds()).toMatchObject([{ lostTtvs: 0 }]);
   await clock.complete(operator.releaseHold("h"));
   expect(early + (await clock.complete(drop()))).toBe(1);
+});
+
+test("a node without a replica does not forget a hold for an answer that comes late", async () => {
+  const five = await (await new SpreadFive("late").start()).spread();
+  const { operator } = nodeOf(five.strangers()[0]!).store;
+  const { ask } = Spread.prototype;
+  const late = Promise.withResolvers<void>();
+  const facts = encodeQuestion({ kind: "facts", atUs: 0 })[0];
+  // As from a replica behind a slow link, while the next question goes to another one.
+  const asking = vi.spyOn(Spread.prototype, "ask");
+  onTestFinished(() => asking.mockRestore());
+  asking.mockImplementation(async function (this: Spread, shard, question) {
+    const answer = await ask.call(this, shard, question);
+    if (question[0] === facts) await late.promise;
+    return answer;
+  });
+  await five.clock.advance(6_000);
+  asking.mockRestore();
+  await five.complete(operator.hold("h"));
+  late.resolve();
+  await five.clock.advance(1);
+  expect(operator.holds()).toMatchObject([{ name: "h" }]);
 });

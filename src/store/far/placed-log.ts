@@ -76,6 +76,8 @@ export class PlacedLog implements ShardSource {
   #recentAtMs = 0;
   #summary: ShardSummary = { ttvsMax: 0, sizeBytes: 0, holds: [] };
   #summaryAtMs = Number.NEGATIVE_INFINITY;
+  /** What the summary was asked behind: answers of two replicas may pass each other. */
+  #summaryUs = 0;
   #isFollowing = false;
   /** Of the last TTV that came from a replica: it is applied while it is offered, as one here is. */
   #takenUs = 0;
@@ -200,7 +202,8 @@ export class PlacedLog implements ShardSource {
   /** Behind it `summary` is no older than what is applied now. */
   async refresh(): Promise<void> {
     if (!this.isElsewhere) return;
-    this.#summary = decodeSummary(await this.#insist({ kind: "facts", atUs: this.appliedUs }));
+    const atUs = this.appliedUs;
+    this.#takeSummary(atUs, await this.#insist({ kind: "facts", atUs }));
   }
 
   /** One try of a barrier by way of a replica. @throws STORE_REPLICA_UNREACHED. */
@@ -287,7 +290,14 @@ export class PlacedLog implements ShardSource {
 
   async #askSummary(): Promise<void> {
     this.#summaryAtMs = this.#parts.clock.elapsedMs();
-    this.#summary = decodeSummary(await this.#ask({ kind: "facts", atUs: this.appliedUs }));
+    const atUs = this.appliedUs;
+    this.#takeSummary(atUs, await this.#ask({ kind: "facts", atUs }));
+  }
+
+  #takeSummary(atUs: number, answer: Uint8Array): void {
+    if (atUs < this.#summaryUs) return;
+    this.#summary = decodeSummary(answer);
+    this.#summaryUs = atUs;
   }
 
   #ask(question: Question): Promise<Uint8Array> {
