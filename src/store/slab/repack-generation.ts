@@ -60,6 +60,8 @@ export async function repackGeneration(
   const isGone = (): boolean => generations.readable.every((each) => each.number !== number);
   let counts: RepackCounts | undefined;
   try {
+    // Another reader may have made it forget since it was handed out.
+    await slab.ready();
     const open = await packs.begin(number);
     if (open !== undefined) counts = await packInto(generations, slab, open, parts);
   } catch (error) {

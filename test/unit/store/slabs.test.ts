@@ -1,5 +1,6 @@
-import { describe, expect, test } from "vitest";
+import { describe, expect, test, vi } from "vitest";
 import type { LocalStore, TtvRef } from "../../../src/store/index.ts";
+import { Generations } from "../../../src/store/slab/generations.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { type MachineOptions, StoreMachine } from "../../support/store-machine.ts";
 
@@ -94,6 +95,29 @@ describe("open slabs", () => {
       };
       const working = behind(-steps, () => work(store, first));
       await m.clock.complete(Promise.all([working, behind(steps, () => store.fetch([second]))]));
+    }
+  });
+
+  test("a repack goes on where a slab without blocks forgets its topics as it begins", async () => {
+    for (let steps = 0; steps < 8; steps++) {
+      const m = oneShard(5, { openSlabsMax: 1, restingTriesBytesMax: 1 });
+      const { store } = await m.boot();
+      await m.clock.complete(append(store, appendRequest("t/0", "gone", { expiryUs: 1 })));
+      await m.clock.complete(store.rotate());
+      await fill(m, store, 1);
+      const reader = new Reader(store, ["t/0"], new Map());
+      await atTail(m, reader);
+      await m.clock.complete(store.operator.repack({ all: true }));
+      const { slabOf } = Generations.prototype;
+      const asking = vi.spyOn(Generations.prototype, "slabOf");
+      asking.mockImplementationOnce(async function (this: Generations, number) {
+        const slab = await slabOf.call(this, number);
+        void store.fetch([reader.refs[1]!]);
+        for (let step = 0; step < steps; step++) await undefined;
+        return slab;
+      });
+      const packing = store.operator.repack({ all: true }).finally(() => asking.mockRestore());
+      expect(await m.clock.complete(packing)).toMatchObject({ packed: 2 });
     }
   });
 
