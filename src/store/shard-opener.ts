@@ -20,7 +20,7 @@ import { type DatabaseRecord, databaseNamePattern } from "./catalog.ts";
 import { CommitClock, StoreTime } from "./commit-clock.ts";
 import { stageLog } from "./copies/log-staging.ts";
 import { stageMap } from "./copies/map-staging.ts";
-import { stagedFolders } from "./copies/staged.ts";
+import { StagedSweep, stagedFolders } from "./copies/staged.ts";
 import type { LtsSettings } from "./core/lts.ts";
 import type { DurableKv } from "./durable-kv.ts";
 import { storeErrors } from "./errors.ts";
@@ -52,6 +52,7 @@ import { openShardStore } from "./shard-store-open.ts";
 import type { BlockReader } from "./slab/block-reader.ts";
 import { Generations } from "./slab/generations.ts";
 import type { OpenSlabs } from "./slab/open-slabs.ts";
+import { SlabFolders } from "./slab/slab-folders.ts";
 import { parseFolderName } from "./slab/slab-name.ts";
 import { storeNames } from "./slab/slab-pair.ts";
 import type { SlabCounters } from "./slab/slab-stores.ts";
@@ -90,6 +91,8 @@ export type LogShardContext = {
 type OpenShard = GroupShard & { readonly store: ShardStore; readonly closer: Closer };
 export type OpenMapShard = OpenShard & { readonly map: MapShard };
 export type OpenLogShard = OpenShard & { readonly log: LogShard };
+
+type LoadContext = LogShardContext & { readonly sweep: StagedSweep };
 
 export class ShardOpener {
   readonly time: StoreTime;
@@ -280,9 +283,11 @@ export class ShardOpener {
   ): Promise<LogShard> {
     const { ordinal, interest, member } = context;
     await interest.load(ordinal, store);
-    const load = (): Promise<LogState> => this.#loadLog(dir, store, context, () => log);
     const { phase } = this.#parts;
     const place = { dir, store, phase, kv: this.#mendParts() };
+    const sweep = closer.own(new StagedSweep({ dir, ...place.kv }, new SlabFolders(place)));
+    const load = (): Promise<LogState> =>
+      this.#loadLog(dir, store, { ...context, sweep }, () => log);
     const mayWait = (): boolean => this.#hasOthers() && log.shard.failure === undefined;
     const onWaiting = (is: boolean) => this.#parts.shardLogs?.noteWaiting?.(store.shard, is);
     const withRoom = createRoomWait({ dir, ...this.#mendParts(), mayWait, onWaiting });
@@ -296,7 +301,9 @@ export class ShardOpener {
       load: () => withRoom(load),
       state: await load(),
       stage: (source, facts) =>
-        stageLog(source, facts, { ...place, own, generations: log.generations }),
+        sweep.around(() =>
+          stageLog(source, facts, { ...place, own, generations: log.generations }),
+        ),
       onMoved: (tailUs) => context.onMoved(log, tailUs),
     });
     const own = log.supply(store);
@@ -312,7 +319,7 @@ export class ShardOpener {
   async #loadLog(
     dir: string,
     store: ShardStore,
-    context: LogShardContext,
+    context: LoadContext,
     log: () => LogShard,
   ): Promise<LogState> {
     const writers = await WriterTable.open(store);
@@ -325,7 +332,7 @@ export class ShardOpener {
   #openGenerations(
     dir: string,
     store: ShardStore,
-    { member, interest, ordinal, lts, onSealed }: LogShardContext,
+    { member, interest, ordinal, lts, onSealed, sweep }: LoadContext,
     log: () => LogShard,
   ): Promise<Generations> {
     const { log: wal, shardLogs, logger, reader, openSlabs, slabCounters, phase } = this.#parts;
@@ -346,6 +353,7 @@ export class ShardOpener {
         },
         whenCopied: (run) => store.whenCopied(run),
         staged: () => stagedFolders({ dir, ...this.#mendParts() }, store.checkpoint.index),
+        onStagedPassed: (own) => sweep.checkpointed(store.checkpoint.index, own),
         recoveries: () => store.checkpoint.recoveries,
         logged: async (visit) => {
           // Entries of a replicated log are judged by their fences, which are not known here.

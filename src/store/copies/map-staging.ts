@@ -35,6 +35,8 @@ export type StagedMap = {
   readonly rows: readonly KvEntry[];
   readonly counts: { readonly bytes: number };
   readonly folder: string;
+  /** It is not switched to. REQUIRES: `kv` is closed. */
+  remove(): Promise<void>;
 };
 
 /** Resolves when all is synced. @throws STORE_COPY_GONE, codes of disk and stores: try it again. */
@@ -46,6 +48,8 @@ export async function stageMap(source: CopySource, parts: MapStagingParts): Prom
   // Rows of a try before would outlive their deletion.
   await parts.kv.driver.destroy(joinPath(dir, folder));
   const kv = await DurableKv.open(joinPath(dir, folder), { verifyBytesMax }, parts.kv);
+  // What stays goes with the next copy or start; why this one ended counts for more.
+  const remove = () => parts.kv.driver.destroy(joinPath(dir, folder)).catch(() => undefined);
   try {
     let bytes = 0;
     for (let after: Uint8Array | undefined; ;) {
@@ -67,9 +71,10 @@ export async function stageMap(source: CopySource, parts: MapStagingParts): Prom
       [mapFolderKey, encodeMapFolder(number + 1)],
       [mapProofKey, proof],
     ];
-    return { kv, rows, counts: { bytes }, folder };
+    return { kv, rows, counts: { bytes }, folder, remove };
   } catch (error) {
     await kv.close();
+    await remove();
     throw error;
   }
 }

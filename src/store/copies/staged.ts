@@ -2,10 +2,10 @@
 // stores, so that a copy that was cut off goes on where it ended.
 //
 // Keeps: what is staged lies in folders that no row names; the rows of the shard store switch to it, in
-// one synced batch; a folder is an orphan unless a row or the note names it; the note goes as soon as
-// the shard's checkpoint is not below what it was for.
+// one synced batch; a folder is an orphan unless a row or the note names it; the note goes, and its
+// folders with it, as soon as the shard's checkpoint is not below what it was for.
 
-import type { ByteReader } from "../../base/index.ts";
+import { type ByteReader, toError } from "../../base/index.ts";
 import type { KvEntry } from "../../kv/index.ts";
 import { beginCopy, type CopyPlace, readCopy, removeCopy, writeCopy } from "../copy-file.ts";
 import { storeErrors } from "../errors.ts";
@@ -16,7 +16,8 @@ import {
   encodeCheckpoint,
   firstCheckpoint,
 } from "../shard-store.ts";
-import type { SlabName } from "../slab/slab-name.ts";
+import type { SlabFolders } from "../slab/slab-folders.ts";
+import { folderName, type SlabName } from "../slab/slab-name.ts";
 import type { SlabProofs } from "../slab/slab-parts.ts";
 import type { CopySource } from "./copy-source.ts";
 
@@ -98,6 +99,64 @@ export async function stagedFolders(
   if (note.index > checkpointIndex) return note.slabs;
   await removeNote(place);
   return [];
+}
+
+/** Removes the slabs of a copy that the shard has outgrown: the log has brought what it lacked. */
+export class StagedSweep {
+  readonly #place: CopyPlace;
+  readonly #folders: SlabFolders;
+  /** Below this checkpoint the last copy may yet be switched to. */
+  #wantedIndex = 0;
+  #sweeping: Promise<void> | undefined;
+
+  constructor(place: CopyPlace, folders: SlabFolders) {
+    this.#place = place;
+    this.#folders = folders;
+  }
+
+  /** Nothing is removed beside a copy. REQUIRES: one at a time. */
+  async around<T extends Pick<StagedState, "checkpoint">>(stage: () => Promise<T>): Promise<T> {
+    let index = 0;
+    this.#wantedIndex = Number.POSITIVE_INFINITY;
+    try {
+      await this.#sweeping;
+      const staged = await stage();
+      index = staged.checkpoint.index;
+      return staged;
+    } finally {
+      this.#wantedIndex = index;
+    }
+  }
+
+  /** `own` stay, also where the note of a copy that was switched to could not be removed. */
+  checkpointed(index: number, own: readonly SlabName[]): void {
+    if (index < this.#wantedIndex || this.#sweeping !== undefined) return;
+    const { dir, logger } = this.#place;
+    this.#sweeping = this.#sweep(index, new Set(own.map(folderName)))
+      .catch((error: unknown) => {
+        // Orphans of the next start.
+        logger.warn("store.copy_failed", { path: dir, reason: toError(error).message });
+      })
+      .finally(() => {
+        this.#sweeping = undefined;
+      });
+  }
+
+  async close(): Promise<void> {
+    await this.#sweeping;
+  }
+
+  async #sweep(checkpointIndex: number, own: ReadonlySet<string>): Promise<void> {
+    const note = await readNote(this.#place);
+    if (note !== undefined && note.index > checkpointIndex) return;
+    // Nothing more to look for until the next copy.
+    this.#wantedIndex = Number.POSITIVE_INFINITY;
+    if (note === undefined) return;
+    await removeNote(this.#place);
+    // The note never names a folder that is gone.
+    if ((await readNote(this.#place)) !== undefined) return;
+    for (const slab of note.slabs) if (!own.has(folderName(slab))) await this.#folders.remove(slab);
+  }
 }
 
 /** @throws STORE_COPY_GONE: the other replica has no checkpoint yet. */

@@ -77,10 +77,11 @@ export const mapCounterHelp = {
 export type MapCounters = Counters<typeof mapCounterHelp>;
 
 /** Copies the rows of another replica into a new slab; `settle` removes the old one. */
-export type StageMap = (
-  source: CopySource,
-) => Promise<
-  Pick<StagedMap, "rows" | "counts"> & { readonly slab: MapSlab; settle(): Promise<void> }
+export type StageMap = (source: CopySource) => Promise<
+  Pick<StagedMap, "rows" | "counts" | "remove"> & {
+    readonly slab: MapSlab;
+    settle(): Promise<void>;
+  }
 >;
 
 /** What becomes of a shard that is replicated. */
@@ -551,7 +552,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
         await old.close();
         await staged.settle();
       },
-      abandon: () => staged.slab.close(),
+      abandon: () => staged.slab.close().then(staged.remove),
     };
   }
 

@@ -21,6 +21,8 @@ export type GenerationsParts = {
   readonly whenCopied?: (run: () => void) => void;
   /** Folders of what is being copied from another replica. */
   readonly staged?: () => Promise<readonly SlabName[]>;
+  /** A checkpoint was taken, and there may be such folders beside `own`. */
+  readonly onStagedPassed?: (own: readonly SlabName[]) => void;
   /** How topics are learned: for generations that begin, and in the current one. */
   readonly lts: () => LtsSettings;
   readonly logger: Logger;

@@ -569,6 +569,7 @@ export class Generations {
   }
 
   #finishCheckpoint(sealing: readonly number[], leaving: readonly number[]): void {
+    if (this.hasStaged) this.#parts.onStagedPassed?.(this.list);
     for (const number of sealing) {
       this.#table.finishSeal(number);
       const slab = this.#shelf.get(number);
