@@ -72,6 +72,8 @@ export class RetainedJobs {
   readonly #dirty = new SlimSet<string>();
   /** Messages that are in flight already although the job's position lies before them. */
   #recovered: Set<string> | undefined;
+  /** It keeps its turn to its end: behind one that went between, nothing would wake it. */
+  #inTurn: Job | undefined;
   /** False: no job is active, and a request of many filters does not go through all for each. */
   #mayHaveActive = false;
   /** False: no job has noted a topic as "unknown". */
@@ -439,6 +441,7 @@ export class RetainedJobs {
     const job = this.#jobs.get(filter);
     if (job === undefined) return false;
     job.release?.();
+    if (job === this.#inTurn) this.#inTurn = undefined;
     this.#wide?.delete(job);
     this.#noteCount -= job.sentLive.size;
     this.#jobs.delete(filter);
@@ -458,8 +461,12 @@ export class RetainedJobs {
   }
 
   #current(): Job | undefined {
-    if (!this.#mayHaveActive) return undefined;
-    for (const job of this.#jobs.values()) if (job.active) return job;
+    if (this.#inTurn !== undefined || !this.#mayHaveActive) return this.#inTurn;
+    for (const job of this.#jobs.values()) {
+      if (!job.active) continue;
+      this.#inTurn = job;
+      return job;
+    }
     this.#mayHaveActive = false;
     return undefined;
   }

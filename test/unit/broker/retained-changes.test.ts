@@ -1,0 +1,38 @@
+// Retained messages of one SUBSCRIBE beside what other subscriptions of the client have under way.
+
+import { expect, test } from "vitest";
+import { BrokerWorld } from "../../support/broker-world.ts";
+import { type RawMqtt, subscribing } from "../../support/raw-mqtt.ts";
+
+/** Topic, payload and identifiers of each PUBLISH. */
+function got({ packets }: RawMqtt): string[] {
+  return packets.flatMap((packet) => {
+    if (packet.type !== "publish") return [];
+    const identifiers = packet.properties.subscriptionIdentifiers ?? [];
+    return [[packet.topic, packet.payload, ...identifiers].join(" ")];
+  });
+}
+
+async function retain(world: BrokerWorld, values: ReadonlyArray<readonly [string, string]>) {
+  const publisher = await world.connect("p");
+  for (const [at, [topic, payload]] of values.entries()) {
+    publisher.publish(topic, payload, { id: at + 1, retain: true });
+  }
+  await world.advance(200);
+}
+
+test("a filter gets its retained messages though an earlier one is answered behind it", async () => {
+  const world = await BrokerWorld.start({ isWhole: true });
+  await retain(world, [
+    ["a/1", "x"],
+    ["b/1", "y"],
+  ]);
+  const s = await world.connect("s");
+  s.say(
+    subscribing(["a/#"], { qos: 0 }, 1),
+    subscribing(["b/1"], { qos: 0 }, 2),
+    subscribing(["a/#"], { qos: 0, retainHandling: 1 }, 3),
+  );
+  await world.advance(5000);
+  expect(got(s).sort()).toEqual(["a/1 x", "b/1 y"]);
+});
