@@ -63,6 +63,10 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost, Resends
   readonly #subscriptions = new SlimMap<string, Subscription>();
   #budget: FilterBudget | undefined;
   readonly #waiting = new Queue<Waiting>();
+  /** The last of those that was published with RETAIN. */
+  #lastValue: Waiting | undefined;
+  /** The same as of the last SUBSCRIBE: what is retained may be newer, and goes behind it. */
+  #olderValue: Waiting | undefined;
   readonly #account: QueueAccount;
   #turn: "live" | "retained" = "live";
   #stopped = false;
@@ -122,7 +126,10 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost, Resends
       if (isNew) budget.add(filter);
       this.#subscriptions.set(filter, subscription);
       if (!this.#stopped) this.#listen(subscription);
-      if (asksRetained(subscription, isNew)) this.#jobs.create(filter);
+      if (asksRetained(subscription, isNew)) {
+        this.#jobs.create(filter);
+        this.#olderValue = this.#lastValue;
+      }
       return { subscription, reasonCode: subscription.qos, isNew };
     });
     this.#mayHaveMore = true;
@@ -264,7 +271,9 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost, Resends
     const message = keepMessage(passing);
     this.#mayHaveMore = true;
     if (this.#waiting.size === 0) this.#context.counters.memoryQueuesBegun++;
-    this.#waiting.push(waitingOf(message, choice));
+    const waiting = waitingOf(message, choice);
+    this.#waiting.push(waiting);
+    if (message.retain) this.#lastValue = waiting;
     this.#account.add(message, choice.identifiers.length);
     const limit = this.#account.limitPassed();
     if (limit === undefined) this.#context.memoryQueues.relieve();
@@ -284,6 +293,8 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost, Resends
   #shift(): void {
     const first = this.#waiting.shift();
     if (first === undefined) return;
+    if (first === this.#lastValue) this.#lastValue = undefined;
+    if (first === this.#olderValue) this.#olderValue = undefined;
     this.#account.remove(messageOf(first), choiceOf(first).identifiers.length);
   }
 
@@ -333,9 +344,8 @@ export class MemoryReceiver implements LiveTarget, SendingHost, JobHost, Resends
   /** Waiting messages and retained ones in turn, while there are slots. */
   #sendByTurns(): void {
     for (;;) {
-      const retainedNext =
-        this.#jobs.ready && (this.#turn === "retained" || this.#waiting.size === 0);
-      if (retainedNext) {
+      const hasTurn = this.#turn === "retained" && this.#olderValue === undefined;
+      if (this.#jobs.ready && (hasTurn || this.#waiting.size === 0)) {
         // It may have passed over the rest of its page: then no ack comes for those that wait.
         if (this.#jobs.sendOne()) this.#turn = "live";
         else if (this.#jobs.ready) break;

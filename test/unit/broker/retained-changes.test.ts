@@ -2,7 +2,7 @@
 
 import { expect, test } from "vitest";
 import { BrokerWorld } from "../../support/broker-world.ts";
-import { type RawMqtt, subscribing } from "../../support/raw-mqtt.ts";
+import { type RawMqtt, subscribing, unsubscribing } from "../../support/raw-mqtt.ts";
 
 /** Topic, payload and identifiers of each PUBLISH. */
 function got({ packets }: RawMqtt): string[] {
@@ -35,4 +35,25 @@ test("a filter gets its retained messages though an earlier one is answered behi
   );
   await world.advance(5000);
   expect(got(s).sort()).toEqual(["a/1 x", "b/1 y"]);
+});
+
+test("values that wait in memory from before a SUBSCRIBE go ahead of the retained one", async () => {
+  const world = await BrokerWorld.start();
+  const s = await world.connect("s", { properties: { receiveMaximum: 1 } });
+  s.subscribe("a/#");
+  await world.advance();
+  await retain(world, [
+    ["a/1", "v1"],
+    ["a/1", "v2"],
+    ["a/1", "v3"],
+  ]);
+  s.say(unsubscribing(["a/#"], 2));
+  await world.advance();
+  await retain(world, [["a/1", "v4"]]);
+  s.subscribe("a/#", {}, 3);
+  await world.advance();
+  s.autoAck = true;
+  s.ack("puback", 1);
+  await world.advance(1000);
+  expect(got(s)).toEqual(["a/1 v1", "a/1 v2", "a/1 v3", "a/1 v4"]);
 });
