@@ -192,7 +192,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
   /** The same for a retained message. REQUIRES: the jobs are restored. */
   restoredRetained(entry: InFlight, ref: RetainedRef): void {
     const { jobs } = this.#parts;
-    jobs.restoreInFlight(ref);
+    jobs.restoreInFlight(ref, entry);
     if (entry.qos < 2 || !jobs.isInDoubt) return;
     this.#heldRetained ??= [];
     this.#heldRetained.push(entry);

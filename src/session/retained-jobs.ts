@@ -16,7 +16,7 @@ import type { Subscription } from "./api.ts";
 import { type BarrierParts, reachLogs, reachStates, stateTail } from "./barriers.ts";
 import { pacedBytesOf } from "./bodies.ts";
 import type { SessionContext } from "./context.ts";
-import { isExpired } from "./core/choose.ts";
+import { type Choice, chooseRetained, isExpired } from "./core/choose.ts";
 import { type JobRecord, neverUs, type RetainedRef } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
 import { ownPageBytesMax } from "./held-pages.ts";
@@ -62,6 +62,13 @@ export type CollectedJobs = ReadonlyArray<{
 
 /** `liveTopicsMax` is of topics up to this length. */
 const usualTopicLength = 256;
+
+type Manner = Pick<Choice, "qos" | "identifiers">;
+
+/** What is in flight for one subscription does not stand for what another would be sent. */
+function copyName(ref: Pick<RetainedRef, "timeUs" | "topic">, manner: Manner): string {
+  return `${ref.timeUs}:${manner.qos}:${manner.identifiers.join()}:${ref.topic}`;
+}
 
 export class RetainedJobs {
   readonly #context: SessionContext;
@@ -194,10 +201,10 @@ export class RetainedJobs {
     return { store, clock, throwIfStopped };
   }
 
-  restoreInFlight({ timeUs, topic }: RetainedRef): void {
+  restoreInFlight(ref: RetainedRef, manner: Manner): void {
     if (this.isIdle) return;
     this.#recovered ??= new Set();
-    this.#recovered.add(`${timeUs}:${topic}`);
+    this.#recovered.add(copyName(ref, manner));
   }
 
   /** It was replaced before its client had it. What stands now is owed, unless that comes live. */
@@ -561,8 +568,8 @@ export class RetainedJobs {
   #isSkipped(job: Job, entry: RetainedEntry, subscription: Subscription): boolean {
     const { message } = entry;
     if (isExpired(message, this.#context.clock.wallUs())) return true;
-    if (job.isRestored && this.#recovered?.delete(`${message.timeUs}:${message.topic}`))
-      return true;
+    const recovered = job.isRestored ? this.#recovered : undefined;
+    if (recovered?.delete(copyName(message, chooseRetained(message, subscription)))) return true;
     return comesLive(job, entry, subscription);
   }
 }

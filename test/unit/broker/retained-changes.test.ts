@@ -57,3 +57,26 @@ test("values that wait in memory from before a SUBSCRIBE go ahead of the retaine
   await world.advance(1000);
   expect(got(s)).toEqual(["a/1 v1", "a/1 v2", "a/1 v3", "a/1 v4"]);
 });
+
+test.each(["a reconnect", "a crash"])(
+  "a retained message in flight for one subscription still comes for another behind %s",
+  async (end) => {
+    const world = await BrokerWorld.start();
+    await retain(world, [
+      ["a/1", "x"],
+      ["a/2", "y"],
+    ]);
+    const properties = { sessionExpiryS: 600, receiveMaximum: 1 };
+    const first = await world.connect("s", { properties });
+    first.say(subscribing(["a/#"], {}, 1, { subscriptionIdentifiers: [1] }));
+    first.say(subscribing(["a/1", "a/2"], {}, 2, { subscriptionIdentifiers: [2] }));
+    await world.advance(500);
+    if (end === "a crash") await world.crash();
+    else first.drop();
+    const s = await world.dial();
+    s.autoAck = true;
+    s.connect("s", { properties });
+    await world.advance(1000);
+    expect(got(s).sort()).toEqual(["a/1 x 1", "a/1 x 2", "a/2 y 1", "a/2 y 2"]);
+  },
+);
