@@ -278,7 +278,8 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
       this.#context.counters.groupMessagesDropped++;
       return;
     }
-    if (this.#returned.hasLive) {
+    // QoS 0 needs no slot and never waits: it passes those that do.
+    if (this.#returned.hasLive && message.qos > 0) {
       this.#wait(message);
       return;
     }

@@ -75,6 +75,13 @@ describe.each([
     expect(members.map(payloads)).toEqual([[], ["m"], []]);
   });
 
+  test("a message at QoS 0 is not dropped because others wait for a slot", async () => {
+    const { members, publish } = await fill(1);
+    await publish("waits");
+    await publish("m", 0);
+    expect(members.map(payloads)).toEqual([["m"]]);
+  });
+
   test("a member at QoS 0 needs no slot", async () => {
     const { members, publish } = await fill(3);
     await members[2]!.subscribe(shared, { qos: 0 });
