@@ -66,8 +66,9 @@ const usualTopicLength = 256;
 type Manner = Pick<Choice, "qos" | "identifiers">;
 
 /** What is in flight for one subscription does not stand for what another would be sent. */
-function copyName(ref: Pick<RetainedRef, "timeUs" | "topic">, manner: Manner): string {
-  return `${ref.timeUs}:${manner.qos}:${manner.identifiers.join()}:${ref.topic}`;
+function copyName(ref: Pick<RetainedRef, "timeUs" | "topic">, manner?: Manner): string {
+  const how = manner === undefined ? "any" : [manner.qos, ...manner.identifiers].join();
+  return `${ref.timeUs}:${how}:${ref.topic}`;
 }
 
 export class RetainedJobs {
@@ -204,7 +205,9 @@ export class RetainedJobs {
   restoreInFlight(ref: RetainedRef, manner: Manner): void {
     if (this.isIdle) return;
     this.#recovered ??= new Set();
-    this.#recovered.add(copyName(ref, manner));
+    // Its own job may come to it again, under other options by then, and must not repeat it.
+    const isForAny = manner.qos === 2 && this.isInDoubt;
+    this.#recovered.add(copyName(ref, isForAny ? undefined : manner));
   }
 
   /** It was replaced before its client had it. What stands now is owed, unless that comes live. */
@@ -570,6 +573,7 @@ export class RetainedJobs {
     if (isExpired(message, this.#context.clock.wallUs())) return true;
     const recovered = job.isRestored ? this.#recovered : undefined;
     if (recovered?.delete(copyName(message, chooseRetained(message, subscription)))) return true;
+    if (recovered?.delete(copyName(message))) return true;
     return comesLive(job, entry, subscription);
   }
 }

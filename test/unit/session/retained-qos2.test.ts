@@ -37,9 +37,9 @@ test("none of any QoS is lost where the connection ends while they wait for a fl
   }
 });
 
-/** More than one write takes, in one page. */
-async function large() {
-  const world = await World.start({ store: { commitMs } });
+/** In one page; more than one write takes where they are copied. */
+async function large(settings: { retainedCopyBytesMax?: number } = {}) {
+  const world = await World.start({ store: { commitMs }, settings });
   const topics = Array.from({ length: 99 }, (_, at) => `t/${100 + at}`)
     .filter((topic) => world.store.state(topic) === world.store.stateShards[0])
     .slice(0, 8);
@@ -64,9 +64,12 @@ test("readers without room hold one copy of those that wait", async () => {
   expect(frames.size).toBe(topics.length);
 });
 
-test("none comes twice where their write is cut off, and the next connection too", async () => {
+test.each([
+  ["and the next connection too", 0],
+  ["and their subscription gets another identifier", 7],
+])("none comes twice where their write is cut off, %s", async (_, identifier) => {
   for (let afterMs = 0; afterMs < 6 * commitMs; afterMs += 2) {
-    const { world, topics } = await large();
+    const { world, topics } = await large({ retainedCopyBytesMax: 1_000_000 });
     const reader = await world.client("reader").connect();
     const [got, unreleased] = [[] as string[], new Set<number>()];
     reader.autoAck = true;
@@ -78,6 +81,12 @@ test("none comes twice where their write is cut off, and the next connection too
     await reader.subscribe("t/#", { qos: 2 });
     await world.advance(afterMs);
     await world.crash();
+    if (identifier !== 0) {
+      reader.room = 0;
+      await reader.connect();
+      await reader.subscribe("t/#", { qos: 2, retainHandling: 2, identifier });
+      await reader.drop();
+    }
     for (const room of [2, 2, topics.length]) {
       reader.room = room;
       await reader.connect();
