@@ -16,7 +16,7 @@ import type { Subscription } from "./api.ts";
 import { type BarrierParts, reachLogs, reachStates, stateTail } from "./barriers.ts";
 import { pacedBytesOf } from "./bodies.ts";
 import type { SessionContext } from "./context.ts";
-import { isExpired } from "./core/choose.ts";
+import { type Choice, chooseRetained, isExpired } from "./core/choose.ts";
 import { type JobRecord, neverUs, type RetainedRef } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
 import { ownPageBytesMax } from "./held-pages.ts";
@@ -63,6 +63,14 @@ export type CollectedJobs = ReadonlyArray<{
 /** `liveTopicsMax` is of topics up to this length. */
 const usualTopicLength = 256;
 
+type Manner = Pick<Choice, "qos" | "identifiers">;
+
+/** What is in flight for one subscription does not stand for what another would be sent. */
+function copyName(ref: Pick<RetainedRef, "timeUs" | "topic">, manner?: Manner): string {
+  const how = manner === undefined ? "any" : [manner.qos, ...manner.identifiers].join();
+  return `${ref.timeUs}:${how}:${ref.topic}`;
+}
+
 export class RetainedJobs {
   readonly #context: SessionContext;
   readonly #host: JobHost;
@@ -72,6 +80,8 @@ export class RetainedJobs {
   readonly #dirty = new SlimSet<string>();
   /** Messages that are in flight already although the job's position lies before them. */
   #recovered: Set<string> | undefined;
+  /** It keeps its turn to its end: behind one that went between, nothing would wake it. */
+  #inTurn: Job | undefined;
   /** False: no job is active, and a request of many filters does not go through all for each. */
   #mayHaveActive = false;
   /** False: no job has noted a topic as "unknown". */
@@ -192,10 +202,12 @@ export class RetainedJobs {
     return { store, clock, throwIfStopped };
   }
 
-  restoreInFlight({ timeUs, topic }: RetainedRef): void {
+  restoreInFlight(ref: RetainedRef, manner: Manner): void {
     if (this.isIdle) return;
     this.#recovered ??= new Set();
-    this.#recovered.add(`${timeUs}:${topic}`);
+    // Its own job may come to it again, under other options by then, and must not repeat it.
+    const isForAny = manner.qos === 2 && this.isInDoubt;
+    this.#recovered.add(copyName(ref, isForAny ? undefined : manner));
   }
 
   /** It was replaced before its client had it. What stands now is owed, unless that comes live. */
@@ -439,6 +451,7 @@ export class RetainedJobs {
     const job = this.#jobs.get(filter);
     if (job === undefined) return false;
     job.release?.();
+    if (job === this.#inTurn) this.#inTurn = undefined;
     this.#wide?.delete(job);
     this.#noteCount -= job.sentLive.size;
     this.#jobs.delete(filter);
@@ -458,8 +471,12 @@ export class RetainedJobs {
   }
 
   #current(): Job | undefined {
-    if (!this.#mayHaveActive) return undefined;
-    for (const job of this.#jobs.values()) if (job.active) return job;
+    if (this.#inTurn !== undefined || !this.#mayHaveActive) return this.#inTurn;
+    for (const job of this.#jobs.values()) {
+      if (!job.active) continue;
+      this.#inTurn = job;
+      return job;
+    }
     this.#mayHaveActive = false;
     return undefined;
   }
@@ -554,8 +571,9 @@ export class RetainedJobs {
   #isSkipped(job: Job, entry: RetainedEntry, subscription: Subscription): boolean {
     const { message } = entry;
     if (isExpired(message, this.#context.clock.wallUs())) return true;
-    if (job.isRestored && this.#recovered?.delete(`${message.timeUs}:${message.topic}`))
-      return true;
+    const recovered = job.isRestored ? this.#recovered : undefined;
+    if (recovered?.delete(copyName(message, chooseRetained(message, subscription)))) return true;
+    if (recovered?.delete(copyName(message))) return true;
     return comesLive(job, entry, subscription);
   }
 }
