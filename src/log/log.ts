@@ -266,7 +266,7 @@ class Log implements WriteAheadLog {
         shard = candidate;
       }
     }
-    return { shard, bytes, oversizeBytes };
+    return { shard, bytes, oversizeBytes, isCurrent: oldest === this.#commit.current };
   }
 
   async copyBacklog(shard: number, path: string): Promise<LogRange | undefined> {

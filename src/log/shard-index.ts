@@ -164,8 +164,9 @@ export class ShardIndex {
   // Docs/formats/log.md, "replacement": a later record discards the suffix from its index on.
   #cutFrom(state: ShardState, index: number): void {
     assert(index > state.releasedIndex, "a released record is never replaced");
+    const isRestReleased = index === state.releasedIndex + 1;
     let last = state.extents.at(-1);
-    while (last !== undefined && last.firstIndex >= index) {
+    while (last !== undefined && (last.firstIndex >= index || isRestReleased)) {
       state.extents.pop();
       unpin(last.segment, state.shard);
       last = state.extents.at(-1);

@@ -130,6 +130,8 @@ export type LogPin = {
   readonly bytes: number;
   /** What is empty in those of its segments that were made under a larger `segmentBytes`. */
   readonly oversizeBytes: number;
+  /** That segment is the one that is written to. */
+  readonly isCurrent: boolean;
 };
 
 export type VisitRecord = (record: LogRecord) => void | Promise<void>;

@@ -2,6 +2,8 @@
 // roster, must not keep it.
 
 import { expect, onTestFinished, test, vi } from "vitest";
+import { sleep } from "../../src/base/index.ts";
+import { RemoteCopy } from "../../src/cluster/remote-copy.ts";
 import type { Group } from "../../src/raft/host/group.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
 import { append, appendRequest } from "../support/store-calls.ts";
@@ -40,6 +42,59 @@ test("the log of a member stays within an eighth of the quota; who was away, and
   await clock.advance(1_000);
   await expectRow(33);
 });
+
+test.each(["goes on", "is cut off"])(
+  "a copy that takes long does not keep the log of the other groups, where it %s",
+  async (how) => {
+    const cluster = new MqttCluster(3, {
+      groups: { default: { quota: "32MiB" } },
+      databases: { messages: { shards: 1 }, state: { shards: 1 } },
+    });
+    onTestFinished(() => cluster.end());
+    await cluster.start();
+    const { clock, machines } = cluster;
+    const [{ parts }, , behind] = machines as [MqttMachine, MqttMachine, MqttMachine];
+    const { store } = parts!;
+    const shard = store.logShards[0]!;
+    const put = () => clock.complete(append(store, appendRequest("a", "x".repeat(100_000))));
+    await clock.advance(20_000);
+    for (let n = 0; n < 20; n++) await put();
+    behind.die("kill");
+    await clock.advance(6_000);
+    for (let n = 0; n < 70; n++) await put().then(() => clock.advance(100));
+
+    let isSlow = true;
+    const { slab } = RemoteCopy.prototype;
+    using _slow = vi.spyOn(RemoteCopy.prototype, "slab").mockImplementation(async function (
+      this: RemoteCopy,
+      ...question
+    ) {
+      while (isSlow) await sleep(clock, 500);
+      return slab.apply(this, question);
+    });
+    const statusAt = (machine: MqttMachine) =>
+      machine.parts!.member.host.status().find(({ group }) => group === shard)!;
+    behind.begin();
+    await clock.advance(20_000);
+    const { lastIndex, commit } = statusAt(behind);
+    expect(lastIndex).toBeGreaterThan(commit);
+    for (let n = 1; n <= 80; n++) {
+      const row = Buffer.alloc(mib / 4, n);
+      await clock.complete(store.state("owner").transact(async (tx) => tx.put("row", row)));
+      await clock.advance(200);
+    }
+    expect(behind.parts!.log.pinnedBy()?.bytes ?? 0).toBeLessThanOrEqual(5 * mib);
+    if (how === "is cut off") {
+      behind.die("power");
+      behind.begin();
+      await clock.advance(20_000);
+      expect(statusAt(behind)).toMatchObject({ lastIndex, state: "up" });
+    }
+    isSlow = false;
+    await clock.advance(30_000);
+    expect(statusAt(behind).applied).toBe(statusAt(machines[0]!).applied);
+  },
+);
 
 test("a message larger than the queue of the log is stored while others keep writing", async () => {
   const cluster = new MqttCluster(1, {

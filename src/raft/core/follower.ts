@@ -4,6 +4,7 @@
 // entry known to agree with the leader; every acceptance leaves after the sync of what it promises.
 
 import { fail } from "../../base/index.ts";
+import { entryBytes } from "./log.ts";
 import { becomeFollower } from "./roles.ts";
 import type { RaftState } from "./state.ts";
 import type {
@@ -69,6 +70,24 @@ export function onSnapshot(state: RaftState, message: SnapshotMessage): void {
     else restore(state, snapshot);
   }
   accept(state, message.from, log.commit);
+}
+
+/**
+ * Hands the entries above the commit index to the disk again, as if a leader had replaced them by
+ * themselves, where they are all that is left of the log. A crash in between may lose some that were
+ * acknowledged. So only below `committedIndex`, which a majority holds without this node, and no
+ * change of members: docs/decisions/200-tails-that-move.md.
+ */
+export function rewriteTail(state: RaftState, committedIndex: number, bytesMax: number): void {
+  const { log, configurations } = state;
+  const { commit, lastIndex } = log;
+  if (state.role === "leader" || state.repairing || committedIndex <= lastIndex) return;
+  const isAllLeft = log.startIndex === commit && log.storedIndex <= commit && commit < lastIndex;
+  if (!isAllLeft || log.persisted < lastIndex || configurations.newestIndex > commit) return;
+  const entries = log.tail(commit + 1);
+  if (entries.reduce((sum, entry) => sum + entryBytes(entry), 0) > bytesMax) return;
+  truncateFrom(state, commit + 1);
+  mergeEntries(state, entries);
 }
 
 /** A leader of an earlier term is told the term of today, so that it steps down. */

@@ -15,7 +15,7 @@ import {
   refuseVote,
   sticksToLeader,
 } from "./election.ts";
-import { answerDeposed, onAppend, onHeartbeat, onSnapshot } from "./follower.ts";
+import { answerDeposed, onAppend, onHeartbeat, onSnapshot, rewriteTail } from "./follower.ts";
 import { propose, proposeMembership, tickLeader, transfer } from "./leader.ts";
 import { becomeProbe, createProgress, type Progress } from "./progress.ts";
 import { onReadRequest, onReadResponse, readIndex } from "./reads.ts";
@@ -189,6 +189,14 @@ export class Raft {
     log.compactTo(index);
     configurations.compactTo(index);
     return { accepted: true };
+  }
+
+  /**
+   * While a snapshot at `committedIndex` is on its way: what cannot be cut, since it is not known to
+   * be committed, is in the next ready again, where that is safe and no more than `bytesMax`.
+   */
+  rewriteTail(committedIndex: number, bytesMax: number): void {
+    rewriteTail(this.#state, committedIndex, bytesMax);
   }
 
   /**

@@ -328,6 +328,11 @@ export class Group {
     if (this.#snapshots.cutKept(logBytes) === "needs_snapshot") this.#autoSnapshot("all");
   }
 
+  /** Entries that cannot be cut before the snapshot at `index` is installed go to the log's end. */
+  moveTail(index: number, bytesMax: number): void {
+    if (this.isUp) this.#raft.rewriteTail(index, bytesMax);
+  }
+
   /** What was sent to the node may be lost; and it may have died. */
   noteUnreachable(node: NodeId): void {
     if (!this.isUp) return;

@@ -502,7 +502,12 @@ export class RaftHost {
     const pin = this.#components.log.pinnedBy();
     if (pin === undefined) return;
     const keptBytes = pin.bytes + pin.oversizeBytes;
-    if (keptBytes > this.#settings.logBytesMax) this.#groups.get(pin.shard)?.giveWay(keptBytes);
+    if (keptBytes <= this.#settings.logBytesMax) return;
+    const group = this.#groups.get(pin.shard);
+    group?.giveWay(keptBytes);
+    const index = this.#transfers.awaitedIndex(pin.shard);
+    // Else it would free too little, and be done again and again.
+    if (index !== undefined && !pin.isCurrent) group?.moveTail(index, keptBytes / 2);
   }
 
   #wake(group: Group): void {

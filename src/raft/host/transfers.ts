@@ -61,8 +61,8 @@ export class SnapshotTransfers {
   readonly #opening = new Set<string>();
   readonly #receiving = new Map<number, Receiving>();
   readonly #preparing = new Set<number>();
-  /** All is here, and their machines get ready for it. */
-  readonly #handing = new Set<number>();
+  /** All is here, and their machines get ready for it: the index of the snapshot, by group. */
+  readonly #handing = new Map<number, number>();
   /** Offers without a place, one a group and way: tried at the next tick, long before a core would. */
   #waiting = new Map<string | number, () => void>();
 
@@ -95,6 +95,11 @@ export class SnapshotTransfers {
     this.#waiting.delete(key);
     this.#opening.add(key);
     this.#guard(this.#open(group, message, key), () => this.#opening.delete(key));
+  }
+
+  /** Of the snapshot that the machine of a group gets ready for, which may take hours. */
+  awaitedIndex(group: number): number | undefined {
+    return this.#handing.get(group);
   }
 
   /** What a receiver of ours asks for. */
@@ -311,7 +316,7 @@ export class SnapshotTransfers {
     const { group } = receiving;
     this.#receiving.delete(group.id);
     this.#ask(receiving);
-    this.#handing.add(group.id);
+    this.#handing.set(group.id, receiving.message.snapshot.index);
     this.#guard(this.#hand(receiving), () => this.#handing.delete(group.id));
   }
 
