@@ -72,8 +72,7 @@ test.each(["goes on", "is cut off"])(
       while (isSlow) await sleep(clock, 500);
       return slab.apply(this, question);
     });
-    const statusAt = (machine: MqttMachine) =>
-      machine.parts!.member.host.status().find(({ group }) => group === shard)!;
+    const statusAt = (machine: MqttMachine) => machine.parts!.member!.host.group(shard)!.status();
     behind.begin();
     await clock.advance(20_000);
     const { lastIndex, commit } = statusAt(behind);

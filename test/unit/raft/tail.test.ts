@@ -54,7 +54,13 @@ test("not behind what could be cut", () => {
 });
 
 const configuration = { voters: [1, 2], learners: [] };
-const change: Entry = { kind: "membership", index: 3, term: 1, configuration };
+const change: Entry = {
+  kind: "membership",
+  index: 3,
+  term: 1,
+  configuration,
+  change: { op: "remove", node: 3 },
+};
 
 test.each([
   ["a change of members", { entries: [...tail, change] }],
