@@ -96,6 +96,8 @@ export class GroupFreeing {
   async free(look: Look): Promise<boolean> {
     const { group } = look;
     const errands = this.#errands;
+    // Before the trim: what is released behind that may still take room at the end of this look.
+    const keepsOversize = this.#keepsMuchOversize(group);
     const isLogSound = await this.#shortenLog(group).then(() => true, errands.report);
     const excess = excessBytes(group.physicalBytes, group.quotaBytes);
     if (excess === 0) return false;
@@ -116,7 +118,7 @@ export class GroupFreeing {
       if (log.generations.oldest.number !== number) return this.#checkpoint(log.shard);
     }
     // or for a log that is stuck here: all members would lose all that they have.
-    if (this.#isLogLong(group) || this.#hasMuchSpare(group)) group.counters.sacrificesPutOff++;
+    if (keepsOversize || this.#isLogLong(group)) group.counters.sacrificesPutOff++;
     else if (await this.#sacrifice(look, led)) return true;
     await sleep(this.#parts.clock, stuckPauseMs);
     return true;
@@ -148,6 +150,12 @@ export class GroupFreeing {
 
   #hasMuchSpare({ logBytes, quotaBytes }: Group): boolean {
     return logBytes - (this.#parts.log.pinnedBy()?.bytes ?? 0) > quotaBytes * spareQuotaShare;
+  }
+
+  /** Not all that is spare: the segment that is written and the next one never go. */
+  #keepsMuchOversize({ logBytes, quotaBytes }: Group): boolean {
+    const oversizeBytes = this.#parts.log.pinnedBy()?.oversizeBytes ?? 0;
+    return Math.min(logBytes, oversizeBytes) > quotaBytes * spareQuotaShare;
   }
 
   #isLogLong({ logBytes, quotaBytes }: Group): boolean {
