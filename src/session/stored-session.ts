@@ -290,7 +290,8 @@ export async function fenceDamaged(
   const claim = await writer.shard.get(key);
   if (claim === undefined) {
     const left = await writer.shard.list(keys.prefix, { countMax: 1 });
-    return left.length === 0 ? undefined : [{ key, timeUs: undefined }];
+    const isLeft = left.length > 0 || (await countingKeys(writer.shard, clientId)).length > 0;
+    return isLeft ? [{ key, timeUs: undefined }] : undefined;
   }
   // Once more: the damage that was met may have been under an earlier claim.
   const whole = await readStoredSession(source, clientId).catch((error: unknown) => {

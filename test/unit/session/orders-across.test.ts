@@ -36,6 +36,15 @@ describe("a damaged session", () => {
     expect(world.nodes.map(({ sessions }) => sessions.counts().durable)).toEqual([0, 0, 0]);
   });
 
+  test("whose own rows are all gone can be ended", async () => {
+    const { clock, world, s, damage, inspector } = await start();
+    await s.disconnect();
+    for (const key of world.keys()) if (key.startsWith("session/")) await damage(key, undefined);
+    expect((await clock.complete(inspector.end({}, all))).clientIds).toEqual(["s"]);
+    await clock.advance(100);
+    expect(world.keys()).toEqual([]);
+  });
+
   test("that is ended takes along what an owner that cannot be asked still writes", async () => {
     const { clock, world, s, damage, inspector } = await start();
     await damage("sub/s/t", garbage);
