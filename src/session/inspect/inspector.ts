@@ -512,7 +512,8 @@ export class Inspector implements SessionInspector {
 
   async #endOne(clientId: string): Promise<CameBack | undefined> {
     const attached = this.#parts.attached(clientId);
-    if (attached !== undefined) return this.#endAttached(attached);
+    // Of one that is damaged only the connection ends there.
+    if (attached && (await this.#unlessDamaged(clientId, this.#endAttached(attached)))) return;
     const hasCome = this.#watchAway(clientId);
     // Where its node cannot be asked, what that still writes is refused.
     const ended = this.#operate({ what: "end", clientId, filter: "" }).catch(() => undefined);
@@ -533,7 +534,7 @@ export class Inspector implements SessionInspector {
   }
 
   /** A close or a takeover that came first has let it live on: then it is ended where it is now. */
-  async #endAttached(first: DurableSession): Promise<undefined> {
+  async #endAttached(first: DurableSession): Promise<true> {
     let session = first;
     const { attached, closing } = this.#parts;
     const { clientId } = session;
@@ -552,6 +553,7 @@ export class Inspector implements SessionInspector {
       session = next;
       return cameBack;
     });
+    return true;
   }
 
   /** Undefined when the session is gone. */

@@ -45,6 +45,16 @@ describe("a damaged session", () => {
     expect(world.keys()).toEqual([]);
   });
 
+  test("is ended, not spared, by the node that its client is connected to", async () => {
+    const { clock, world, s, damage } = await start();
+    await damage("sub/s/t", garbage);
+    const ended = await clock.complete(world.node(1).sessions.inspector.end({}, all));
+    expect(s.connected).toBe(false);
+    expect(ended).toMatchObject({ clientIds: ["s"], spared: [] });
+    await clock.advance(100);
+    expect(world.keys()).toEqual([]);
+  });
+
   test("that is ended takes along what an owner that cannot be asked still writes", async () => {
     const { clock, world, s, damage, inspector } = await start();
     await damage("sub/s/t", garbage);
