@@ -36,6 +36,25 @@ describe("a damaged session", () => {
     expect(world.nodes.map(({ sessions }) => sessions.counts().durable)).toEqual([0, 0, 0]);
   });
 
+  test("whose own rows are all gone can be ended", async () => {
+    const { clock, world, s, damage, inspector } = await start();
+    await s.disconnect();
+    for (const key of world.keys()) if (key.startsWith("session/")) await damage(key, undefined);
+    expect((await clock.complete(inspector.end({}, all))).clientIds).toEqual(["s"]);
+    await clock.advance(100);
+    expect(world.keys()).toEqual([]);
+  });
+
+  test("is ended, not spared, by the node that its client is connected to", async () => {
+    const { clock, world, s, damage } = await start();
+    await damage("sub/s/t", garbage);
+    const ended = await clock.complete(world.node(1).sessions.inspector.end({}, all));
+    expect(s.connected).toBe(false);
+    expect(ended).toMatchObject({ clientIds: ["s"], spared: [] });
+    await clock.advance(100);
+    expect(world.keys()).toEqual([]);
+  });
+
   test("that is ended takes along what an owner that cannot be asked still writes", async () => {
     const { clock, world, s, damage, inspector } = await start();
     await damage("sub/s/t", garbage);
