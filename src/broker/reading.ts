@@ -152,7 +152,7 @@ export class Reading
   /** Asked behind a packet, a run, or a topic of a run. */
   wantsBreak(): boolean {
     this.#time.step();
-    return this.#isSpent();
+    return this.#isSpent() || this.#aliasedBytes >= this.#parts.traffic.bytesMax;
   }
 
   /** Where they have blocked the client, the portion ends with them. */

@@ -38,3 +38,20 @@ test("a message far larger than a share arrives, however short its keep alive", 
   for (let s = 0; s < 60 && p.lines.length === 0; s++) await world.advance(1000);
   expect([p.take(), p.isClosed]).toEqual([["puback #1 0x10"], false]);
 });
+
+test("what aliases stand for counts in a share of bytes", async () => {
+  const world = await BrokerWorld.start({ settings: { bytesPerS: 10_000 }, isWhole: true });
+  const reader = (await world.connect("reader")).subscribe("t/#");
+  const [p, other] = [await world.connect("p"), await world.connect("other")];
+  reader.take();
+  const fields = { qos: 0, properties: { topicAlias: 1 } } as const;
+  p.publish(`t/${"x".repeat(500)}`, "", fields);
+  p.say(...Array.from({ length: 500 }, () => publishing("", "", fields)));
+  for (let id = 1; id <= 10; id++) {
+    other.publish("u", "x", { id });
+    await world.advance(400);
+    expect(other.take()).toEqual([`puback #${id} 0x10`]);
+  }
+  await world.advance(25_000);
+  expect(reader.lines).toHaveLength(501);
+});
