@@ -10,6 +10,7 @@ import { createLru, type Lru } from "../../base/index.ts";
 import type { Client } from "../access.ts";
 import type { BrokerCounters } from "../counters.ts";
 import type { ListenerTerms } from "../listener-terms.ts";
+import { costs, portionBytesMax } from "../portions.ts";
 import type { BrokerSettings } from "../settings.ts";
 import { addressKey } from "./address.ts";
 import type { Overload } from "./overload.ts";
@@ -56,6 +57,9 @@ class Address {
 
 type Leave = (listener: string, address: Address | undefined) => void;
 
+/** What one read may come to. No rate slows logins down, so their bytes would add up without end. */
+const debtBytesMax = portionBytesMax + costs.max;
+
 /** Of one connection, at a listener that has any. */
 class OwnRates {
   readonly messages: Rate | undefined;
@@ -72,7 +76,7 @@ class OwnRates {
   succeed(key: string, nowMs: number): void {
     const former = this.#latest.get(key);
     if (former?.messages !== undefined) this.messages?.inherit(former.messages, nowMs);
-    if (former?.bytes !== undefined) this.bytes?.inherit(former.bytes, nowMs);
+    if (former?.bytes !== undefined) this.bytes?.inherit(former.bytes, nowMs, debtBytesMax);
     this.#latest.set(key, this);
   }
 }

@@ -46,10 +46,10 @@ export class Rate {
     return this.#tokens >= 1 ? 0 : Math.ceil((1 - this.#tokens) / this.#perMs);
   }
 
-  /** What `former`, a rate like this one, has spent is spent here too. */
-  inherit(former: Rate, nowMs: number): void {
+  /** What `former`, a rate like this one, has spent is spent here too; of a debt `debtMax`. */
+  inherit(former: Rate, nowMs: number, debtMax = Infinity): void {
     former.#refill(nowMs);
-    this.charge(former.#burst - former.#tokens, nowMs);
+    this.charge(former.#burst + Math.min(-former.#tokens, debtMax), nowMs);
   }
 
   #refill(nowMs: number): void {

@@ -54,3 +54,17 @@ test("a debt passes to who takes its connection over, and to no other id or user
   await world.advance(10_000);
   expect(areAcked()).toEqual([true, true, true]);
 });
+
+test("logins leave a client id no more debt than one read can", async () => {
+  const world = await BrokerWorld.start({ limits: { bytesPerS: 100_000 }, isWhole: true });
+  const large = publishing("t", "x".repeat(60_000), { qos: 0 });
+  for (let n = 0; n < 100; n++) {
+    (await world.dial()).say(connecting("p"), large);
+    await world.advance(5);
+    world.broker.clients.kick("p");
+  }
+  const owner = await world.connect("p");
+  owner.publish("t", "x", { id: 1 });
+  await world.advance(12_000);
+  expect(owner.take()).toEqual(["puback #1 0x10"]);
+});
