@@ -309,9 +309,8 @@ export class ThrottledAuth implements AuthPort {
 
   /** A later exchange passes every lockout: right guesses at other names must look wrong. */
   #ended(attempt: Attempt, step: ExchangeStep): void {
-    if (step.kind === "unavailable") {
-      this.#throttle.tried(attempt);
-    } else if (step.kind === "done" && this.#identity === undefined) {
+    if (step.kind === "unavailable") return;
+    if (step.kind === "done" && this.#identity === undefined) {
       this.#identity = step.identity;
       this.#throttle.succeeded(attempt);
     } else if (step.kind !== "done" || step.identity.user !== this.#identity?.user) {

@@ -51,6 +51,7 @@ export type ExchangeStep =
   | { readonly kind: "continue"; readonly data: Buffer; readonly user?: string }
   | { readonly kind: "done"; readonly identity: Identity; readonly data: Buffer | undefined }
   | { readonly kind: "failed"; readonly why: string }
+  /** What the client has shown was not looked at: it is no guess. */
   | { readonly kind: "unavailable"; readonly why: string }
   | { readonly kind: "held"; readonly why: string };
 
