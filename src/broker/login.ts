@@ -206,7 +206,9 @@ export class Login {
       if (outcome.kind === "in" && service !== undefined) this.#askService(service, outcome);
       else this.#decide(outcome);
     } else if (outcome.kind === "refused") {
-      this.#leave(outcome.why);
+      // DISCONNECT has no 0x88, and at 0x87 clients give up.
+      const isForNow = outcome.reasonCode === reason.serverUnavailable;
+      this.#leave(outcome.why, isForNow ? reason.serverBusy : reason.notAuthorized);
     } else if (outcome.identity.user !== before.user) {
       this.#leave("re-authentication as another user");
     } else {

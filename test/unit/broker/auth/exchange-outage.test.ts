@@ -46,3 +46,14 @@ test("a proof that nobody has looked at is no guess", async () => {
   service.isDown = false;
   expect((await logIn()).lines.at(-1)).toBe("connack 0x00");
 });
+
+test("who cannot be re-authenticated for now is told to come again", async () => {
+  const { world, service, logIn } = await start();
+  const client = await logIn();
+  service.isDown = true;
+  for (const reasonCode of [0x19, 0x18]) {
+    client.say({ type: "auth", reasonCode, properties });
+    await world.advance();
+  }
+  expect(client.lines.at(-1)).toBe("disconnect 0x89");
+});
