@@ -64,6 +64,16 @@ function volumeAlarms(groups: Groups): Alarm[] {
   ];
 }
 
+const messagesLost = {
+  message: "some of what was stored could not be read, and is lost",
+  help: "Look into the quarantine folder, check the device, and run `flagstone verify`; readers are told.",
+};
+
+const rowsLost = {
+  message: "rows may be lost or out of date: of sessions, retained messages, or what else it keeps",
+  help: "Look into the quarantine folder and check the device. Clients are not told, and `flagstone verify` reads only messages.",
+};
+
 function shardAlarms(databases: Databases): Alarm[] {
   return databases.list.flatMap(({ record, shards }) =>
     shards.flatMap(({ shard, log }): Alarm[] => {
@@ -83,8 +93,7 @@ function shardAlarms(databases: Databases): Alarm[] {
           subject: `shard ${shard.number} of ${record.name}`,
           severity: "warning",
           sinceMs: Math.round(lostUs / 1_000),
-          message: "some of what was stored could not be read, and is lost",
-          help: "Look into the quarantine folder, check the device, and run `flagstone verify`; readers are told.",
+          ...(log === undefined ? rowsLost : messagesLost),
         },
       ];
     }),

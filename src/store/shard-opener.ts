@@ -177,11 +177,13 @@ export class ShardOpener {
       await shard.recover();
       map.claim();
       if (damage !== undefined) {
-        const { index } = store.checkpoint;
+        const { index, timeUs } = store.checkpoint;
         const isComplete =
           damage.isWhole || knownIndex >= index || (fromIndex ?? index + 1) <= knownIndex + 1;
         const fields = { shard: number, database: database.name, reason: damage.reason };
         this.#parts.logger.error("store.map_mended", { ...fields, fromIndex, isComplete });
+        // Any row may be gone, and no reader of a map is told. The checkpoint below keeps it.
+        if (!isComplete) shard.noteLoss({ fromUs: 0, toUs: timeUs, countMax: timeUs });
       }
       if (damage !== undefined || copy === "damaged" || store.isMended) await proveAgain(shard);
       if (damage !== undefined) await endMending(kv.path, this.#mendParts());

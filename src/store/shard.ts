@@ -106,7 +106,7 @@ export class Shard {
     return this.#epoch;
   }
 
-  /** Where commit times are missing because the log was damaged, ascending. */
+  /** Where commit times are missing because the log was damaged, or the rows of a map. */
   get recoveries(): readonly RecoveryPoint[] {
     return this.#recoveries;
   }
@@ -153,8 +153,7 @@ export class Shard {
    */
   async replayAgain(): Promise<number | undefined> {
     const { log, machine } = this.#parts;
-    const parts = { shard: this.number, log, machine };
-    return (await replayAgain(this.#appliedIndex, parts)).fromIndex;
+    return (await replayAgain(this.#appliedIndex, { shard: this.number, log, machine })).fromIndex;
   }
 
   /** Brings back what the log holds above the checkpoint, then takes proposals. */
@@ -551,10 +550,9 @@ export class Shard {
   }
 
   #tellAll(error: CodedError): void {
-    const open = this.#open;
-    this.#open = undefined;
     const entries = this.#waiting.splice(0);
-    if (open !== undefined) entries.push(neverProposed(open));
+    if (this.#open !== undefined) entries.push(neverProposed(this.#open));
+    this.#open = undefined;
     for (const entry of entries) this.#tellRest(entry, error);
     this.#tellApplied();
   }
@@ -586,14 +584,16 @@ export class Shard {
     }
   }
 
+  noteLoss(span: Omit<RecoveryPoint, "epoch">): void {
+    this.#recoveries = [...this.#recoveries, { ...span, epoch: this.#epoch }].slice(-recoveriesMax);
+  }
+
   /** After a loss: readers whose position lies before it are told when they pass it. */
   async #beginEpoch(lost: ReadonlyArray<Omit<RecoveryPoint, "epoch">>): Promise<void> {
-    this.#epoch++;
-    const points = lost.map((span) => ({ ...span, epoch: this.#epoch }));
-    this.#recoveries = [...this.#recoveries, ...points].slice(-recoveriesMax);
-    for (const { fromUs, toUs, countMax } of points) {
-      const fields = { shard: this.number, epoch: this.#epoch, fromUs, toUs, countMax };
-      this.#parts.logger.error("store.entries_lost", fields);
+    const epoch = ++this.#epoch;
+    for (const span of lost) {
+      this.noteLoss(span);
+      this.#parts.logger.error("store.entries_lost", { shard: this.number, epoch, ...span });
     }
     await this.checkpoint();
   }

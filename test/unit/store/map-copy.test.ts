@@ -136,6 +136,7 @@ describe("the copy of many rows", () => {
     for (let start = 0; start < 2; start++) {
       const { store } = await m.boot();
       expect(await all(m, store)).toEqual(expected);
+      expect(store.operator.alarms()).toEqual([]);
       m.crash();
     }
     const mended = m.events.filter(({ event }) => event === "store.map_mended");
@@ -152,6 +153,25 @@ describe("the copy of many rows", () => {
     const mended = m.events.filter(({ event }) => event === "store.map_mended");
     expect(mended.map(({ fields }) => fields?.isComplete)).toEqual([false]);
     expect(m.events.map(({ event }) => event)).toContain("store.copy_damaged");
+  });
+
+  test("that cannot mend its store leaves an alarm, at each start", async () => {
+    const m = machine(3);
+    await fill(m);
+    m.kill();
+    m.disk.flipBit(`${dir}/${(await copies(m)).find((name) => name.endsWith("-1"))}`, 300);
+    m.kv.hollow(`${dir}/map`);
+    for (let start = 0; start < 2; start++) {
+      const { store } = await m.boot();
+      expect(store.operator.alarms()).toMatchObject([
+        {
+          name: "data_damaged",
+          subject: "shard 2 of state",
+          message: expect.stringMatching(/^rows/),
+        },
+      ]);
+      m.crash();
+    }
   });
 
   test("cut short by a full volume stands as it was before, and is made whole later", async () => {
