@@ -2,15 +2,39 @@
 // shards. An alarm is there for as long as its cause.
 
 import { describeSize } from "../base/index.ts";
+import type { Overdue } from "./checkpointer.ts";
 import type { MissingReason } from "./core/missing.ts";
 import type { Databases } from "./databases.ts";
 import type { Groups } from "./groups.ts";
 import type { Hang } from "./hang-watch.ts";
 import type { Alarm } from "./operator-api.ts";
 
-export function alarmsOf(groups: Groups, databases: Databases, hang: Hang | undefined): Alarm[] {
+export function alarmsOf(
+  groups: Groups,
+  databases: Databases,
+  hang: Hang | undefined,
+  overdue: Overdue | undefined,
+): Alarm[] {
   const hung = hang === undefined ? [] : [hangAlarm(hang)];
-  return [...hung, ...groupAlarms(groups), ...volumeAlarms(groups), ...shardAlarms(databases)];
+  const late = overdue === undefined ? [] : [overdueAlarm(overdue)];
+  return [
+    ...hung,
+    ...groupAlarms(groups),
+    ...volumeAlarms(groups),
+    ...late,
+    ...shardAlarms(databases),
+  ];
+}
+
+function overdueAlarm({ shards, sinceMs }: Overdue): Alarm {
+  return {
+    name: "checkpoints_overdue",
+    subject: shards.length === 1 ? `shard ${shards[0]}` : `${shards.length} shards`,
+    severity: "warning",
+    sinceMs,
+    message: "no checkpoint comes about: nothing is lost, but the log grows, and a start with it",
+    help: "Look at the volume; `store.checkpoint_failed` or `store.slab_reopen_failed` in the log says why.",
+  };
 }
 
 function hangAlarm({ what, path, sinceMs }: Hang): Alarm {

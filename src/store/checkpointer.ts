@@ -22,6 +22,9 @@ export type CheckpointerParts = {
   readonly log: { readonly counters: { readonly bytes: number } };
 };
 
+/** Shards whose checkpoints do not come about, and since when the first of them has tried. */
+export type Overdue = { readonly shards: readonly number[]; readonly sinceMs: number };
+
 /** A shard stays dirty while all together log so many times `bytesMax`: below the spare segments. */
 const loggedSharesMax = 3;
 /** Log bytes of a shard without a checkpoint at which its entries are copied out of the log. */
@@ -49,6 +52,8 @@ export class Checkpointer {
   readonly #dirtySince = new Map<Shard, { readonly ms: number; readonly loggedBytes: number }>();
   /** When a shard's checkpoint was first due, or its entries were last copied. */
   readonly #dueSinceMs = new Map<Shard, number>();
+  /** Since when a checkpoint above that index is due and has not come about, the longest first. */
+  readonly #tried = new Map<Shard, { readonly ms: number; readonly index: number }>();
   #copying = false;
   #cancel: Cancel | undefined;
   #endTurn: (() => void) | undefined;
@@ -74,6 +79,17 @@ export class Checkpointer {
     this.#shards.delete(shard);
     this.#dirtySince.delete(shard);
     this.#dueSinceMs.delete(shard);
+    this.#tried.delete(shard);
+  }
+
+  /** Those that have failed or waited for long; the time is of the wall clock. */
+  overdue(): Overdue | undefined {
+    const nowMs = this.#clock.elapsedMs();
+    const late = [...this.#tried].filter(([, { ms }]) => nowMs - ms >= stuckMsMax);
+    const [first] = late;
+    if (first === undefined) return undefined;
+    const sinceMs = Math.round(this.#clock.wallUs() / 1_000 - (nowMs - first[1].ms));
+    return { shards: late.map(([shard]) => shard.number), sinceMs };
   }
 
   /** Brings every dirty shard's checkpoint up to now. @throws the first failure, after all. */
@@ -134,10 +150,18 @@ export class Checkpointer {
     for (const shard of this.#shards) {
       if (this.#closed) return;
       const isDue = this.#isDue(shard);
-      if (isDue) this.#copyIfStuck(shard);
-      else this.#dueSinceMs.delete(shard);
-      if (shard.isCheckpointing || !isDue) continue;
-      await this.#turn(this.#attempt(shard));
+      if (!isDue) {
+        this.#dueSinceMs.delete(shard);
+        this.#tried.delete(shard);
+        continue;
+      }
+      // One that somebody else had asked for counts too.
+      if (this.#tried.get(shard)?.index !== shard.checkpointIndex) {
+        this.#tried.delete(shard);
+        this.#tried.set(shard, { ms: this.#clock.elapsedMs(), index: shard.checkpointIndex });
+      }
+      this.#copyIfStuck(shard);
+      if (!shard.isCheckpointing) await this.#turn(this.#attempt(shard));
     }
   }
 
@@ -147,6 +171,7 @@ export class Checkpointer {
       await shard.checkpoint();
       this.#dirtySince.delete(shard);
       this.#dueSinceMs.delete(shard);
+      this.#tried.delete(shard);
       return true;
     } catch (error) {
       // The shard logged what failed; the next look tries again.

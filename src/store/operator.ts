@@ -10,6 +10,7 @@ import { alarmsOf } from "./alarms.ts";
 import type { MapShard, Positions, ShardNumber } from "./api.ts";
 import { invalid, isText, isWhole } from "./arguments.ts";
 import { builtInDatabases, checkSpecKeys, shapeAsConfigured } from "./catalog.ts";
+import type { Checkpointer } from "./checkpointer.ts";
 import type { StoreTime } from "./commit-clock.ts";
 import { type Amount, type Generation, totalOf } from "./core/generations.ts";
 import { type DropParts, dropDatabase } from "./database-drop.ts";
@@ -60,6 +61,7 @@ export type OperatorParts = DropParts & {
   readonly configured: readonly DatabaseSpec[];
   readonly groups: Groups;
   readonly hangs: HangWatch;
+  readonly checkpointer: Checkpointer;
   readonly checkPositions: (...all: readonly Positions[]) => void;
   readonly log: WriteAheadLog;
   readonly clock: Clock;
@@ -79,6 +81,7 @@ export class Operator implements StoreOperator {
   readonly #dropParts: DropParts;
   readonly #groups: Groups;
   readonly #hangs: HangWatch;
+  readonly #checkpointer: Checkpointer;
   readonly #checkPositions: OperatorParts["checkPositions"];
   readonly #log: WriteAheadLog;
   readonly #clock: Clock;
@@ -92,6 +95,7 @@ export class Operator implements StoreOperator {
     this.#dropParts = parts;
     this.#groups = parts.groups;
     this.#hangs = parts.hangs;
+    this.#checkpointer = parts.checkpointer;
     this.#checkPositions = parts.checkPositions;
     this.#log = parts.log;
     this.#clock = parts.clock;
@@ -150,7 +154,12 @@ export class Operator implements StoreOperator {
   }
 
   alarms(): Alarm[] {
-    return alarmsOf(this.#groups, this.#databases, this.#hangs.look());
+    return alarmsOf(
+      this.#groups,
+      this.#databases,
+      this.#hangs.look(),
+      this.#checkpointer.overdue(),
+    );
   }
 
   nowUs(): number {

@@ -222,6 +222,7 @@ export class LocalStore implements Store {
       changes: shared ?? this.#databases,
       configured: settings.databases,
       hangs: opener.hangs,
+      checkpointer: this.#checkpointer,
       time: opener.time,
       isClosed: () => this.#isClosed,
       groups: this.#groups,
