@@ -263,9 +263,10 @@ export interface Sessions {
     readonly memorySubscriptions: { readonly count: number };
     readonly table: { readonly subscriptionCount: number };
   };
-  /** They grow as readers fall behind into queues in memory, work them off, or lose messages. */
+  /** They grow as readers fall behind into queues in memory, work them off, or meet a loss. */
   readonly counters: Readonly<
-    Record<"memoryQueuesBegun" | "memoryQueueTaken" | "qos0Dropped" | "backlogDropped", number>
+    Record<"memoryQueuesBegun" | "memoryQueueTaken" | "qos0Dropped" | "backlogDropped", number> &
+      Record<"recordsCorrupt" | "retainedShardsSkipped", number>
   >;
   /**
    * From memory: no other clients than these are owed anything in these log shards. Undefined where

@@ -154,7 +154,24 @@ export class NodeView implements AdminHost, Viewed {
       ...running.operator.alarms(),
       ...certificateAlarms(ready.certificates(), nowMs),
       ...(this.#retention?.alarms() ?? []),
+      ...this.#recordAlarms(),
       ...this.#reloadAlarms(),
+    ];
+  }
+
+  #recordAlarms(): Alarm[] {
+    const counters = this.#ready?.broker?.sessions.counters;
+    if (counters === undefined) return [];
+    if (counters.recordsCorrupt + counters.retainedShardsSkipped === 0) return [];
+    return [
+      {
+        name: "records_damaged",
+        subject: "sessions",
+        severity: "warning",
+        sinceMs: Math.floor(this.#startedUs / 1000),
+        message: "since the start, unreadable records of sessions or retained messages were met",
+        help: "Check the device. `session.record_corrupt`, `session.discarded_corrupt` and `session.retained_skipped` in the log name them.",
+      },
     ];
   }
 
