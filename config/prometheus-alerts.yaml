@@ -50,6 +50,14 @@ groups:
           summary: "checkpoints of {{ $labels.instance }} keep failing"
           action: "Nothing is lost, but the log grows, and a start with it. `store.checkpoint_failed` in the log of the node says why."
 
+      - alert: FlagstoneRetentionFails
+        expr: increase(flagstone_store_retention_failures_total[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps failing to end or drop generations"
+          action: "What is too old stays, and takes room. `store.retention_failed` in the log of the node says why."
+
       - alert: FlagstoneMessagesLost
         expr: increase(flagstone_broker_publishes_dropped_total{reason="not_stored"}[5m]) > 0
         labels: { severity: critical }
@@ -72,11 +80,19 @@ groups:
           action: "Renew the files; the node takes them within seconds, connections live on."
 
       - alert: FlagstoneAlarm
-        expr: sum by (instance, severity) (flagstone_alarms) > 0
+        expr: flagstone_alarms{severity="warning"} > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} alarms of severity {{ $labels.severity }}"
+          summary: "{{ $labels.instance }} has {{ $value }} alarms that are warnings"
+          action: "`flagstone alarms` names them with what to do."
+
+      - alert: FlagstoneCriticalAlarm
+        expr: flagstone_alarms{severity="critical"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} critical alarms"
           action: "`flagstone alarms` names them with what to do."
 
       - alert: FlagstoneSlowDisk

@@ -66,6 +66,19 @@ test("every alert rule asks for metrics that a node has, and says what to do", (
   }
 });
 
+// The label of a rule replaces that of the series; two that are alike then fail the whole rule.
+test("alarms of each severity have an alert of that severity, and of no other", () => {
+  const { groups } = parse(read("config/prometheus-alerts.yaml"));
+  const rules: Array<{ expr: string; labels: { severity: string } }> = groups[0].rules;
+  const pairs = rules
+    .filter(({ expr }) => expr.includes("flagstone_alarms"))
+    .map(({ expr, labels }) => [/severity="(\w+)"/.exec(expr)?.[1], labels.severity]);
+  expect(pairs).toEqual([
+    ["warning", "warning"],
+    ["critical", "critical"],
+  ]);
+});
+
 test("docs/reference/http.md is what the contract says (else: npm run docs)", () => {
   expect(read("docs/reference/http.md")).toBe(httpReference());
 });
