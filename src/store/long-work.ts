@@ -77,7 +77,7 @@ export async function verifySlabs(
       if (findings.length < findingsMax) findings.push({ shard, generation, stream, reason });
     };
     const slab = await log.generations.slabOf(generation);
-    if (slab === undefined) return find(0, "the slab cannot be opened");
+    if (slab === undefined) return;
     const [ttvsBefore, ttvsOfSlab] = [ttvs, amountOf(place).ttvs];
     for await (const { stream, batch, from } of walkSlab(slab)) {
       reached((ttvs - ttvsBefore) / Math.max(1, ttvsOfSlab));
@@ -93,6 +93,14 @@ export async function verifySlabs(
       if (fault !== undefined) find(stream, fault);
     }
   });
+  // By whomever: a run that was paused or killed may have done it, and is begun again.
+  for (const { database, log } of shardsOf(databases, options)) {
+    if (log === undefined || isDropped(database)) continue;
+    for (const generation of log.generations.dropped.setAside()) {
+      const reason = "the slab cannot be opened, and is set aside";
+      findings.push({ shard: log.number, generation, stream: 0, reason });
+    }
+  }
   return { slabs: places.length, blocks, ttvs, findings };
 }
 

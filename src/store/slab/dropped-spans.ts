@@ -36,6 +36,14 @@ export class DroppedSpans {
     return this.#sorted;
   }
 
+  /** Generations that were set aside, and would not have been dropped by now. */
+  setAside(): number[] {
+    const droppedUs = this.#sorted.findLast(({ reason }) => reason === "expired")?.untilUs ?? 0;
+    return [...this.#spans]
+      .filter(([, { reason, untilUs }]) => reason === "damaged" && untilUs > droppedUs)
+      .map(([number]) => number);
+  }
+
   reasonOf(number: number): MissingReason | undefined {
     return this.#spans.get(number)?.reason;
   }

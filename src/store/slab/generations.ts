@@ -51,7 +51,7 @@ export class Generations {
   readonly #parts: GenerationsParts;
   readonly #shelf: SlabShelf;
   readonly #table: GenerationTable;
-  readonly #dropped: DroppedSpans;
+  readonly dropped: DroppedSpans;
   /** Slabs with something that the last checkpoint does not cover. */
   readonly #dirty = new Set<LogSlab>();
   #isClosed = false;
@@ -80,7 +80,7 @@ export class Generations {
     this.#startUs = saved.checkpointUs;
     this.#shelf = new SlabShelf(parts);
     this.#table = table;
-    this.#dropped = new DroppedSpans(saved.dropped);
+    this.dropped = new DroppedSpans(saved.dropped);
     this.packs = new Packs({
       table,
       shelf: this.#shelf,
@@ -170,7 +170,7 @@ export class Generations {
 
   /** What was dropped or set aside, ascending. The same array until it changes. */
   get missing(): readonly MissingSpan[] {
-    return this.#dropped.sorted;
+    return this.dropped.sorted;
   }
 
   /** The latest commit time of a block that was found lost since the start; 0: none. */
@@ -268,7 +268,7 @@ export class Generations {
     for (const number of this.#table.numbersIn("dropping")) {
       const generation = this.#table.get(number);
       const isSealed = (generation.toUs ?? Number.POSITIVE_INFINITY) <= checkpointUs;
-      if (!isSealed || this.#dropped.reasonOf(number) === "damaged") continue;
+      if (!isSealed || this.dropped.reasonOf(number) === "damaged") continue;
       this.#shelf.discard(generation, "remove");
     }
     return true;
@@ -302,7 +302,7 @@ export class Generations {
     const packed = this.packs.capture();
     const proofs = new Map(packed.proofs);
     const rows = tableRows(this.#table, [...changed, ...packed.rows]);
-    const spans = this.#dropped.capture();
+    const spans = this.dropped.capture();
     const sealing = this.#table.numbersIn("sealing");
     const leaving = this.#table.numbersIn("dropping");
     const endWaits = this.waits.capture();
@@ -570,7 +570,7 @@ export class Generations {
             return { structure, dollar, ttvs };
           });
     const span = { afterUs: generation.fromUs - 1, untilUs, countMax, reason, streams };
-    this.#dropped.add(generation.number, span);
+    this.dropped.add(generation.number, span);
     return span;
   }
 
@@ -581,7 +581,7 @@ export class Generations {
       if (slab !== undefined) this.#parts.openSlabs.used(slab);
     }
     for (const number of leaving) {
-      const isDamaged = this.#dropped.reasonOf(number) === "damaged";
+      const isDamaged = this.dropped.reasonOf(number) === "damaged";
       const generation = this.#table.get(number);
       this.#table.finishDrop(number);
       this.#trust.forget(number);

@@ -1,6 +1,8 @@
 import { describe, expect, test, vi } from "vitest";
+import { kvErrors } from "../../../src/kv/index.ts";
 import type { LocalStore, WorkProgress } from "../../../src/store/index.ts";
 import { decodeBlockKey } from "../../../src/store/layout/index-row.ts";
+import { SlabStores } from "../../../src/store/slab/slab-stores.ts";
 import { amount } from "../../support/amount.ts";
 import { append, appendRequest, Reader, type Received } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
@@ -164,6 +166,26 @@ describe("verify", () => {
     m.kv.inject({ on: "read", path: "g00000001/blocks", skip: 1, fails: "EIO" });
     await expect(m.clock.complete(store.operator.verify())).rejects.toThrow();
     m.kv.heal();
+    expect((await m.clock.complete(store.operator.verify())).findings).toEqual([]);
+  });
+
+  test("that is begun again names the slab that it has set aside, until what is that old goes", async () => {
+    const m = machine();
+    const before = (await m.boot()).store;
+    for (let generation = 0; generation < 2; generation++) {
+      await burst(m, before, ["a"]);
+      await m.clock.complete(before.rotate());
+    }
+    m.kill();
+    const { store } = await m.boot();
+    const rot = kvErrors.corrupt({ path: "index", reason: "beyond mending" });
+    using _ = vi.spyOn(SlabStores.prototype, "topics").mockRejectedValueOnce(rot);
+    const isCancelled = (): boolean => m.events.some(({ event }) => event === "store.slab_lost");
+    const paused = m.clock.complete(store.operator.verify({ isCancelled }));
+    await expect(paused).rejects.toMatchObject({ code: "STORE_WORK_CANCELLED" });
+    const { findings } = await m.clock.complete(store.operator.verify());
+    expect(findings).toMatchObject([{ shard: shardOf(store), generation: 1 }]);
+    await m.clock.complete(store.operator.dropUntil(store.operator.nowUs()));
     expect((await m.clock.complete(store.operator.verify())).findings).toEqual([]);
   });
 
