@@ -11,6 +11,7 @@
 import {
   type Clock,
   type Disk,
+  isCodedError,
   joinPath,
   type Logger,
   type Random,
@@ -45,6 +46,8 @@ const keptMax = 100;
 /** On a full volume a step may wait for room. */
 const stepWaitMsMax = 10_000;
 const exportsFolder = "exports";
+/** What else lies there is somebody's own. */
+const exportName = /^(export-[0-9a-f]{8})\.ndjson$/;
 
 type Live = {
   readonly stored: StoredTask;
@@ -79,12 +82,8 @@ export class Tasks {
   /** Reads what a former process left; nothing runs before `begin`. */
   static async open(dir: string, components: TaskComponents): Promise<Tasks> {
     const tasks = new Tasks(dir, components);
-    for (const stored of await readTasks(tasks.#path, components)) {
-      tasks.#add(stored);
-      // Its end is written before its file goes.
-      if (stored.state === "cancelled" || stored.state === "failed")
-        await tasks.#removeFile(stored);
-    }
+    for (const stored of await readTasks(tasks.#path, components)) tasks.#add(stored);
+    await tasks.#removeLeftFiles();
     return tasks;
   }
 
@@ -251,7 +250,25 @@ export class Tasks {
     await this.#removeFile(stored);
   }
 
-  async #removeFile({ id, kind }: StoredTask): Promise<void> {
+  /** An end is written before its file goes; and a task may be forgotten, or never written. */
+  async #removeLeftFiles(): Promise<void> {
+    const { disk, logger } = this.#components;
+    const entries = await disk.list(this.#exportsDir).catch((error: unknown) => {
+      if (isCodedError(error, "DISK_NOT_FOUND")) return [];
+      logger.warn("admin.export_not_removed", { error: toError(error) });
+      return [];
+    });
+    for (const { name } of entries) {
+      const id = exportName.exec(name)?.[1];
+      if (id === undefined) continue;
+      const state = this.#tasks.get(id)?.stored.state;
+      if (state === undefined) logger.warn("admin.export_orphaned", { task: id });
+      else if (state !== "cancelled" && state !== "failed") continue;
+      await this.#removeFile({ id, kind: "export" });
+    }
+  }
+
+  async #removeFile({ id, kind }: Pick<StoredTask, "id" | "kind">): Promise<void> {
     if (kind !== "export") return;
     const { disk, logger } = this.#components;
     try {
@@ -384,7 +401,7 @@ async function readTasks(path: string, { disk, logger }: TaskComponents): Promis
   if (tasks !== undefined) return tasks;
   logger.warn("admin.tasks_damaged", {
     path,
-    advice: "former tasks are forgotten; start them anew",
+    advice: "former tasks are forgotten, with the files of exports; start them anew",
   });
   return [];
 }

@@ -290,6 +290,17 @@ test("a damaged file of tasks is forgotten, not fatal", async () => {
   expect((await open()).list()).toEqual([]);
 });
 
+test("files of exports go with a damaged file of tasks; others stay", async () => {
+  const { open, clock, disk } = machine();
+  await clock.complete(disk.makeDir("admin/exports"));
+  for (const name of ["tasks.json", "exports/export-0123abcd.ndjson", "exports/mine.ndjson"]) {
+    const file = await clock.complete(disk.open(`admin/${name}`, "create"));
+    await clock.complete(file.close());
+  }
+  await open();
+  expect(await clock.complete(disk.list("admin/exports"))).toMatchObject([{ name: "mine.ndjson" }]);
+});
+
 test("a drop goes from the oldest on, tells how far it is, and can be stopped between two ends", async () => {
   const { open, store, clock, pass, dropped } = machine();
   const tasks = await open();
