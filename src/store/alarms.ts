@@ -2,15 +2,39 @@
 // shards. An alarm is there for as long as its cause.
 
 import { describeSize } from "../base/index.ts";
+import type { Overdue } from "./checkpointer.ts";
 import type { MissingReason } from "./core/missing.ts";
 import type { Databases } from "./databases.ts";
 import type { Groups } from "./groups.ts";
 import type { Hang } from "./hang-watch.ts";
 import type { Alarm } from "./operator-api.ts";
 
-export function alarmsOf(groups: Groups, databases: Databases, hang: Hang | undefined): Alarm[] {
+export function alarmsOf(
+  groups: Groups,
+  databases: Databases,
+  hang: Hang | undefined,
+  overdue: Overdue | undefined,
+): Alarm[] {
   const hung = hang === undefined ? [] : [hangAlarm(hang)];
-  return [...hung, ...groupAlarms(groups), ...volumeAlarms(groups), ...shardAlarms(databases)];
+  const late = overdue === undefined ? [] : [overdueAlarm(overdue)];
+  return [
+    ...hung,
+    ...groupAlarms(groups),
+    ...volumeAlarms(groups),
+    ...late,
+    ...shardAlarms(databases),
+  ];
+}
+
+function overdueAlarm({ shards, sinceMs }: Overdue): Alarm {
+  return {
+    name: "checkpoints_overdue",
+    subject: shards.length === 1 ? `shard ${shards[0]}` : `${shards.length} shards`,
+    severity: "warning",
+    sinceMs,
+    message: "no checkpoint comes about: nothing is lost, but the log grows, and a start with it",
+    help: "Look at the volume; `store.checkpoint_failed` or `store.slab_reopen_failed` in the log says why.",
+  };
 }
 
 function hangAlarm({ what, path, sinceMs }: Hang): Alarm {
@@ -64,6 +88,16 @@ function volumeAlarms(groups: Groups): Alarm[] {
   ];
 }
 
+const messagesLost = {
+  message: "some of what was stored could not be read, and is lost",
+  help: "Look into the quarantine folder, check the device, and run `flagstone verify`; readers are told.",
+};
+
+const rowsLost = {
+  message: "rows may be lost or out of date: of sessions, retained messages, or what else it keeps",
+  help: "Look into the quarantine folder and check the device. Clients are not told, and `flagstone verify` reads only messages.",
+};
+
 function shardAlarms(databases: Databases): Alarm[] {
   return databases.list.flatMap(({ record, shards }) =>
     shards.flatMap(({ shard, log }): Alarm[] => {
@@ -83,8 +117,7 @@ function shardAlarms(databases: Databases): Alarm[] {
           subject: `shard ${shard.number} of ${record.name}`,
           severity: "warning",
           sinceMs: Math.round(lostUs / 1_000),
-          message: "some of what was stored could not be read, and is lost",
-          help: "Look into the quarantine folder, check the device, and run `flagstone verify`; readers are told.",
+          ...(log === undefined ? rowsLost : messagesLost),
         },
       ];
     }),
