@@ -262,9 +262,12 @@ export class Tasks {
       const id = exportName.exec(name)?.[1];
       if (id === undefined) continue;
       const state = this.#tasks.get(id)?.stored.state;
-      if (state === undefined) logger.warn("admin.export_orphaned", { task: id });
-      else if (state !== "cancelled" && state !== "failed") continue;
-      await this.#removeFile({ id, kind: "export" });
+      if (state === "cancelled" || state === "failed")
+        await this.#removeFile({ id, kind: "export" });
+      if (state !== undefined) continue;
+      // It may be all that is left of its messages.
+      const advice = "no task names it, and it may not be whole: take it or remove it";
+      logger.warn("admin.export_orphaned", { path: joinPath(this.#exportsDir, name), advice });
     }
   }
 
@@ -401,7 +404,7 @@ async function readTasks(path: string, { disk, logger }: TaskComponents): Promis
   if (tasks !== undefined) return tasks;
   logger.warn("admin.tasks_damaged", {
     path,
-    advice: "former tasks are forgotten, with the files of exports; start them anew",
+    advice: "former tasks are forgotten; start them anew",
   });
   return [];
 }

@@ -100,7 +100,8 @@ const rowsLost = {
 
 function shardAlarms(databases: Databases): Alarm[] {
   return databases.list.flatMap(({ record, shards }) =>
-    shards.flatMap(({ shard, log }): Alarm[] => {
+    shards.flatMap((open): Alarm[] => {
+      const { shard, log } = open;
       const missing = log?.generations.missing ?? [];
       const lastOf = (reason: MissingReason): number =>
         missing.findLast((span) => span.reason === reason)?.untilUs ?? 0;
@@ -109,8 +110,9 @@ function shardAlarms(databases: Databases): Alarm[] {
         log?.generations.blockLostUs ?? 0,
         ...shard.recoveries.map(({ toUs }) => toUs),
       );
+      if (lostUs === 0) return [];
       // Nobody misses any more what would have been dropped by now.
-      if (lostUs <= lastOf("expired")) return [];
+      if (lostUs <= (log === undefined ? open.pastLossUs : lastOf("expired"))) return [];
       return [
         {
           name: "data_damaged",

@@ -89,8 +89,15 @@ export type LogShardContext = {
 };
 
 type OpenShard = GroupShard & { readonly store: ShardStore; readonly closer: Closer };
-export type OpenMapShard = OpenShard & { readonly map: MapShard };
+export type OpenMapShard = OpenShard & {
+  readonly map: MapShard;
+  /** What was lost up to this commit time is no news: an earlier start has told of it. */
+  readonly pastLossUs: number;
+};
 export type OpenLogShard = OpenShard & { readonly log: LogShard };
+
+/** A map drops nothing by its age, so this ends the alarm of a loss: somebody has seen it by then. */
+const lossNewsUs = 7 * 24 * 3600 * 1_000_000;
 
 type LoadContext = LogShardContext & { readonly sweep: StagedSweep };
 
@@ -127,6 +134,7 @@ export class ShardOpener {
     try {
       const dir = await this.#makeDir(database.name, number);
       const store = await this.#openStore(dir, number, closer);
+      const { epoch } = store.checkpoint;
       const { kv, damage, copy, left, folder } = await openMapStore(dir, store, this.#mendParts());
       const isLocal = this.#parts.shardLogs === undefined;
       const knownIndex = typeof copy === "string" ? 0 : copy.index;
@@ -193,7 +201,9 @@ export class ShardOpener {
       const size = remembered(
         async () => (await this.#sizeOf(dir, place)) + (await this.#besideBytes(dir)),
       );
-      return { shard, map, log: undefined, store, ...size, closer };
+      const isSound = damage === undefined && !store.isMended && shard.epoch === epoch;
+      const pastLossUs = isSound ? this.#parts.clock.wallUs() - lossNewsUs : 0;
+      return { shard, map, log: undefined, store, pastLossUs, ...size, closer };
     } catch (error) {
       await closer.close();
       throw error;

@@ -290,7 +290,7 @@ test("a damaged file of tasks is forgotten, not fatal", async () => {
   expect((await open()).list()).toEqual([]);
 });
 
-test("files of exports go with a damaged file of tasks; others stay", async () => {
+test("files of exports outlive a damaged file of tasks", async () => {
   const { open, clock, disk } = machine();
   await clock.complete(disk.makeDir("admin/exports"));
   for (const name of ["tasks.json", "exports/export-0123abcd.ndjson", "exports/mine.ndjson"]) {
@@ -298,7 +298,7 @@ test("files of exports go with a damaged file of tasks; others stay", async () =
     await clock.complete(file.close());
   }
   await open();
-  expect(await clock.complete(disk.list("admin/exports"))).toMatchObject([{ name: "mine.ndjson" }]);
+  expect(await clock.complete(disk.list("admin/exports"))).toHaveLength(2);
 });
 
 test("a drop goes from the oldest on, tells how far it is, and can be stopped between two ends", async () => {

@@ -155,13 +155,16 @@ describe("the copy of many rows", () => {
     expect(m.events.map(({ event }) => event)).toContain("store.copy_damaged");
   });
 
-  test("that cannot mend its store leaves an alarm, at each start", async () => {
+  test("that cannot mend its store leaves an alarm, at each start within a week", async () => {
     const m = machine(3);
     await fill(m);
     m.kill();
     m.disk.flipBit(`${dir}/${(await copies(m)).find((name) => name.endsWith("-1"))}`, 300);
     m.kv.hollow(`${dir}/map`);
-    for (let start = 0; start < 2; start++) {
+    const dayUs = 24 * 3600 * 1_000_000;
+    // The start that finds it tells, however old the rows were.
+    for (const days of [8, -2]) {
+      m.clock.stepWall(days * dayUs);
       const { store } = await m.boot();
       expect(store.operator.alarms()).toMatchObject([
         {
@@ -172,6 +175,8 @@ describe("the copy of many rows", () => {
       ]);
       m.crash();
     }
+    m.clock.stepWall(2 * dayUs);
+    expect((await m.boot()).store.operator.alarms()).toEqual([]);
   });
 
   test("cut short by a full volume stands as it was before, and is made whole later", async () => {
