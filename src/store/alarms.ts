@@ -112,7 +112,7 @@ function shardAlarms(databases: Databases): Alarm[] {
       );
       if (lostUs === 0) return [];
       // Nobody misses any more what would have been dropped by now.
-      if (lostUs <= (log === undefined ? open.pastLossUs : lastOf("expired"))) return [];
+      if (lostUs <= ("pastLossUs" in open ? open.pastLossUs : lastOf("expired"))) return [];
       return [
         {
           name: "data_damaged",

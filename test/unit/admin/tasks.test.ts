@@ -290,14 +290,17 @@ test("a damaged file of tasks is forgotten, not fatal", async () => {
   expect((await open()).list()).toEqual([]);
 });
 
-test("files of exports outlive a damaged file of tasks", async () => {
-  const { open, clock, disk } = machine();
+test("files of exports outlive a damaged file of tasks, and are named", async () => {
+  const { clock, disk } = machine();
   await clock.complete(disk.makeDir("admin/exports"));
   for (const name of ["tasks.json", "exports/export-0123abcd.ndjson", "exports/mine.ndjson"]) {
     const file = await clock.complete(disk.open(`admin/${name}`, "create"));
     await clock.complete(file.close());
   }
-  await open();
+  const warned: string[] = [];
+  const logger = { ...silentLogger, warn: (event: string) => void warned.push(event) };
+  await clock.complete(Tasks.open("admin", { disk, clock, random: new SeededRandom(1), logger }));
+  expect(warned).toEqual(["admin.tasks_damaged", "admin.export_orphaned"]);
   expect(await clock.complete(disk.list("admin/exports"))).toHaveLength(2);
 });
 
