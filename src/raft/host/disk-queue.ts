@@ -7,7 +7,7 @@
 import { isCodedError, toError } from "../../base/index.ts";
 import type { LogRecord, WriteAheadLog } from "../../log/index.ts";
 import { encodeEntryPayload } from "../codec.ts";
-import type { Entry, EntryPosition } from "../core/types.ts";
+import type { Entry, EntryPosition, RaftStatus } from "../core/types.ts";
 
 /** Kind of the record that takes the place of a discarded suffix; no entry has it. */
 export const cutKind = 255;
@@ -86,6 +86,21 @@ export class DiskQueue {
         await this.#log.prove();
       }
     }
+  }
+
+  /**
+   * Where a snapshot has all entries, lets go of the cut or mark above them, which none covers. It
+   * speaks of older records only, and the log goes from its oldest end: it outlasts them unkept.
+   */
+  releaseVoid(snapshotIndex: number, { lastIndex, repairing }: RaftStatus): void {
+    const range = this.#log.range(this.#group);
+    if (range === undefined || snapshotIndex !== lastIndex || range.firstIndex <= lastIndex) return;
+    if (this.#underWay > 0 || this.#steps.length > 0 || this.#isInstalling) return;
+    // What can still be read behind damage stays for an operator to look at.
+    if (repairing && range.lastIndex > range.firstIndex) return;
+    // Not by a release: the next entry has its index.
+    this.#log.forget(this.#group);
+    this.#log.release(this.#group, snapshotIndex);
   }
 
   /** Nothing more gets into the log. */

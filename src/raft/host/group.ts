@@ -324,6 +324,7 @@ export class Group {
 
   /** Its entries keep the shared log at this size, which is too much: one step to let them go. */
   giveWay(logBytes: number): void {
+    this.#disk.releaseVoid(this.#snapshots.index, this.#raft.status());
     if (!this.isUp || this.#snapshots.isUnderWay || !this.#snapshots.mayBegin) return;
     if (this.#snapshots.cutKept(logBytes) === "needs_snapshot") this.#autoSnapshot("all");
   }
