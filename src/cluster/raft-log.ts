@@ -303,7 +303,9 @@ export class RaftLog implements ShardLog, StateMachine {
   wantSnapshot(extent?: "all"): void {
     const group = this.#group;
     if (group === undefined) return;
-    const needsMore = extent === "all" && this.#releasedIndex <= group.snapshotIndex;
+    // Behind a start the checkpoint may cover entries of the group that were not passed yet.
+    const coveredIndex = Math.min(this.#releasedIndex, this.#takenIndex);
+    const needsMore = extent === "all" && coveredIndex <= group.snapshotIndex;
     // Its damage is covered by a snapshot of what it holds now, or is found again at each start.
     if (needsMore || group.status().repairing) {
       this.#passOwn(group);

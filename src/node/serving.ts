@@ -4,7 +4,7 @@
 // Two steps, with the store's own start between them: its replay must know the filters of durable
 // sessions. Nothing listens before the second.
 
-import type { Closer } from "../base/index.ts";
+import { type Closer, toError } from "../base/index.ts";
 import {
   type BrokerComponents,
   createBroker,
@@ -113,7 +113,10 @@ export async function prepareServing(
     const oldestUs = (shard: number): number =>
       store.operator.generations(shard).find(({ state }) => state !== "dropping")?.fromUs ?? 0;
     const keptFromUs = new Map(shards.map((shard) => [shard, oldestUs(shard)]));
-    return consumedFloors(store, broker.sessions, look, keptFromUs);
+    return consumedFloors(store, broker.sessions, look, keptFromUs, (reader, error) => {
+      const advice = "nothing counts as consumed until it is ended: see `flagstone sessions end`";
+      logger.error("session.record_corrupt", { reader, error: toError(error), advice });
+    });
   });
   return {
     rules: security.rules,

@@ -56,13 +56,15 @@ type Reader = ClientEntries &
 
 /**
  * Without `hasUnread` a filter that may have matched has. `keptFromUs`: where the oldest generation
- * of each shard begins. What is gone holds no floor.
+ * of each shard begins. What is gone holds no floor. `onDamage` gets the level in keys of a reader
+ * whose records cannot be read: all floors are 0 then.
  */
 export async function consumedFloors(
   store: OwingStore,
   sessions?: KnownSessions,
   hasUnread?: HasUnread,
   keptFromUs: Positions = new Map(),
+  onDamage?: (reader: string, error: unknown) => void,
 ): Promise<Floors> {
   const floors: Floors = new Map(store.tail());
   const lowers = ({ filter, shard, positionUs }: Want): boolean => {
@@ -81,8 +83,8 @@ export async function consumedFloors(
         held,
         wanted: (want) => void (lowers(want) && wants.push(want)),
       });
-    } catch {
-      // A damaged record: what it is owed is not known. The session room tells of it when it is met.
+    } catch (error) {
+      onDamage?.(reader.client, error);
       for (const number of floors.keys()) floors.set(number, 0);
       break;
     }

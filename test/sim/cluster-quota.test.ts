@@ -95,6 +95,39 @@ test.each(["goes on", "is cut off"])(
   },
 );
 
+test("a group at rest lets the log go, though a start has come between its checkpoint and its snapshot", async () => {
+  const cluster = new MqttCluster("log", { groups: { default: { quota: "32MiB" } } });
+  onTestFinished(() => cluster.end());
+  await cluster.start();
+  const { clock, machines } = cluster;
+  await clock.advance(20_000);
+  const { store } = machines[0]!.parts!;
+  const shard = store.logShards[0]!;
+  const groupAt = ({ parts }: MqttMachine): Group => parts!.member!.host.group(shard)!;
+  const leader = machines.find((machine) => groupAt(machine).role === "leader")!;
+  const follower = machines.findLast((machine) => machine !== leader)!;
+  const fill = async (): Promise<void> => {
+    for (let n = 0; n < 40; n++) {
+      const row = Buffer.alloc(mib / 4, n);
+      await clock.complete(
+        leader.parts!.store.state("o").transact(async (tx) => tx.put("row", row)),
+      );
+      await clock.advance(200);
+    }
+  };
+  await fill();
+  // Entries that are not for the shard.
+  await clock.complete(groupAt(leader).changeMembership({ op: "learner", node: 99 }));
+  await clock.complete(groupAt(leader).changeMembership({ op: "remove", node: 99 }));
+  vi.spyOn(groupAt(follower), "snapshotAt").mockReturnValue(false);
+  await fill();
+  follower.die("kill");
+  follower.begin();
+  await clock.advance(10_000);
+  await fill();
+  expect(follower.parts!.log.pinnedBy()?.bytes ?? 0).toBeLessThanOrEqual(5 * mib);
+});
+
 test("a message larger than the queue of the log is stored while others keep writing", async () => {
   const cluster = new MqttCluster(1, {
     log: { pendingBytesMax: "1MiB" },

@@ -76,6 +76,19 @@ test("without sessions all is consumed; a session is owed what matched above its
   expect(await world.floor()).toBe(matchedUs);
 });
 
+test("a session that cannot be read is owed everything, and is named", async () => {
+  const world = new World();
+  await world.boot();
+  await world.session("rotten", "#", await world.put("a"));
+  await world.write("rotten", [{ key: sessionKeys("rotten").cursor, value: Buffer.alloc(0) }]);
+  const named: string[] = [];
+  const look = consumedFloors(world.store, undefined, undefined, undefined, (reader) =>
+    named.push(reader),
+  );
+  const floors = await world.machine.clock.complete(look);
+  expect([floors.get(world.shard), named]).toEqual([0, ["rotten"]]);
+});
+
 test("a sparse session whose filter has not matched since owes nothing, however old its cursor", async () => {
   const world = new World();
   await world.boot();
