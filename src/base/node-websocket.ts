@@ -93,7 +93,7 @@ export class WebSocketDoor {
       closeTimeout: closeTimeoutMs,
       maxFragments: fragmentsMaxBehind(0),
       maxBufferedChunks: chunksMax,
-      maxPendingAutoPongs: pongsMax,
+      autoPong: false,
       handleProtocols: (offered: Set<string>) =>
         subprotocols.find((name) => offered.has(name)) ?? false,
     };
@@ -239,6 +239,7 @@ class WebSocketConnection implements Served {
   #handlers: ConnectionHandlers | undefined;
   #isClosing = false;
   #awaitsDrain = false;
+  #unsentPongCount = 0;
   #error: Error | undefined;
   /** Read since the last message: a part of the next, however small, keeps all of its read alive. */
   #heldBytes = 0;
@@ -270,7 +271,10 @@ class WebSocketConnection implements Served {
     const onControl = ({ length }: Buffer): void => {
       this.#drippedBytes -= controlHeadBytes + length;
     };
-    webSocket.on("ping", onControl).on("pong", onControl);
+    webSocket.on("pong", onControl).on("ping", (data: Buffer) => {
+      onControl(data);
+      this.#pong(data);
+    });
     webSocket.on("error", (error) => {
       // ws keeps nothing from here on, and a reset would overtake the code that it sends.
       this.#socket.off("data", this.#count);
@@ -329,6 +333,17 @@ class WebSocketConnection implements Served {
   destroy(): void {
     this.#isClosing = true;
     this.#webSocket.terminate();
+  }
+
+  /** Not left to ws: a pong counts as unsent, so the drain may be its to tell. */
+  #pong(data: Buffer): void {
+    if (this.#webSocket.readyState !== WebSocket.OPEN) return;
+    if (this.#unsentPongCount++ >= pongsMax) return this.#webSocket.terminate();
+    this.#webSocket.pong(data, false, () => {
+      this.#unsentPongCount--;
+      this.#flushed();
+    });
+    this.#awaitsDrain ||= this.unsentBytes > 0;
   }
 
   #onMessage(data: Buffer, isBinary: boolean): void {
