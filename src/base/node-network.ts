@@ -145,6 +145,10 @@ class Door {
     this.#tls?.setMaterial(material);
   }
 
+  close(): void {
+    this.#proxy?.close();
+  }
+
   /** Nothing stands between the socket and MQTT. */
   get isPlain(): boolean {
     return this.#proxy === undefined && this.#tls === undefined && this.#webSocket === undefined;
@@ -250,6 +254,7 @@ class NodeListener implements Listener {
   // Node's callback waits for the connections to end; the descriptor is closed in the call itself.
   async close(): Promise<void> {
     this.#server.close();
+    this.#door.close();
   }
 }
 

@@ -8,7 +8,7 @@ import { type ProxyHeader, parseProxyHeader, proxyHeaderBytesMax } from "./proxy
 export class ProxyDoor {
   readonly #rules: ProxyRules;
   readonly #refused: (socket: net.Socket, reason: string) => void;
-  #waiting = 0;
+  readonly #waiting = new Set<net.Socket>();
 
   constructor(rules: ProxyRules, refused: (socket: net.Socket, reason: string) => void) {
     this.#rules = rules;
@@ -25,14 +25,14 @@ export class ProxyDoor {
       done(undefined);
       return;
     }
-    if (this.#waiting >= waitingMax) {
+    if (this.#waiting.size >= waitingMax) {
       socket.destroy();
       return;
     }
-    this.#waiting++;
+    this.#waiting.add(socket);
     let seen = Buffer.alloc(0);
     const leave = (): void => {
-      this.#waiting--;
+      this.#waiting.delete(socket);
       clearTimeout(timer);
       socket.off("data", onData).off("close", leave).off("error", onError);
     };
@@ -57,5 +57,10 @@ export class ProxyDoor {
       }
     };
     socket.on("data", onData).on("close", leave).on("error", onError);
+  }
+
+  /** Nobody else knows of those that wait: they would keep the process alive for their time. */
+  close(): void {
+    for (const socket of this.#waiting) socket.destroy();
   }
 }
