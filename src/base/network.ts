@@ -65,6 +65,7 @@ export interface ByteConnection {
   /**
    * Address and port of the peer, for logs and limits: `127.0.0.1:50312`, `[::1]:50312`, `unix`.
    * Behind a balancer that sends PROXY headers it is the client's, not the balancer's.
+   * `0.0.0.0:0`: it had reset its connection before that was accepted.
    */
   readonly remote: string;
   /** Once there is data. Undefined: the peer has shown none that we trust. */

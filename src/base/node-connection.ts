@@ -264,10 +264,16 @@ export function isReset(errno: string): boolean {
   return errno === "EPIPE" || errno === "ECONNRESET";
 }
 
+/**
+ * A peer on TCP that has reset its connection before it was accepted. What it has sent is still read,
+ * but the system no longer tells its address: for limits all of them have one.
+ */
+export const unknownRemote = "0.0.0.0:0";
+
 export function remoteOf(socket: net.Socket): string {
-  const { remoteAddress, remotePort } = socket;
-  if (remoteAddress === undefined || remotePort === undefined) return "unix";
-  return formatAddress({ host: remoteAddress, port: remotePort });
+  const { remoteAddress: host, remotePort: port } = socket;
+  if (host !== undefined && port !== undefined) return formatAddress({ host, port });
+  return socket.localPort === undefined ? "unix" : unknownRemote;
 }
 
 export function errnoOf(error: unknown): string {

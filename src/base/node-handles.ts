@@ -14,7 +14,7 @@ import {
   formatAddress,
   networkErrors,
 } from "./network.ts";
-import { type Accept, isReset, resetPauseMsMax } from "./node-connection.ts";
+import { type Accept, isReset, resetPauseMsMax, unknownRemote } from "./node-connection.ts";
 import { closeInTurn, depart } from "./node-departures.ts";
 import { acceptPaceMs, noteAccept } from "./node-turn.ts";
 
@@ -286,8 +286,9 @@ class HandleConnection implements ByteConnection {
 }
 
 function remoteOf(handle: Handle): string {
+  if (handle.getpeername === undefined) return "unix";
   const peer: { address?: string; port?: number } = {};
-  handle.getpeername?.(peer);
+  handle.getpeername(peer);
   const { address: host, port } = peer;
-  return host === undefined || port === undefined ? "unix" : formatAddress({ host, port });
+  return host === undefined || port === undefined ? unknownRemote : formatAddress({ host, port });
 }

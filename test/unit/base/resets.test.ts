@@ -1,5 +1,6 @@
-// A write that meets a reset, on connections that are made of Node's sockets.
+// Resets that a write, an accept or a handshake meets, on real sockets.
 
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import net from "node:net";
 import tls from "node:tls";
@@ -38,7 +39,7 @@ async function turns(count: number): Promise<void> {
   for (let turn = 0; turn < count; turn++) await new Promise(setImmediate);
 }
 
-async function dial(options: ListenOptions) {
+async function listen(options: ListenOptions) {
   const heard = { text: "", closes: 0 };
   const made: ByteConnection[] = [];
   const accept = (connection: ByteConnection) => {
@@ -53,7 +54,12 @@ async function dial(options: ListenOptions) {
   };
   const listener = await nodeNetwork.listen({ host, port: 0 }, accept, options);
   onTestFinished(() => listener.close());
-  const below = net.connect({ ...listener.address, noDelay: true });
+  return { heard, made, port: (listener.address as { port: number }).port };
+}
+
+async function dial(options: ListenOptions) {
+  const { heard, made, port } = await listen(options);
+  const below = net.connect({ host, port, noDelay: true });
   await once(below, "connect");
   const say = await shakeHands(below, options);
   say("hello ");
@@ -116,4 +122,18 @@ describe.each([
     reset();
     await expect.poll(() => heard).toEqual({ text: "hello bye", closes: 1 });
   });
+});
+
+test.each([
+  ["TCP", {}],
+  ["TCP where others send a PROXY header", { proxy: { ...proxied.proxy!, trusts: () => false } }],
+  ["TLS", secure],
+  ["WebSocket", framed],
+])("%s: who is reset before its accept does not pass for a local peer", async (_name, options) => {
+  const { made, port } = await listen(options);
+  // This process accepts nothing meanwhile.
+  const peer = `const socket = net.connect(${port}, "${host}", () => socket.resetAndDestroy())`;
+  execFileSync(process.execPath, ["--eval", peer]);
+  await expect.poll(() => made.length).toBe(1);
+  expect(made[0]?.remote).toMatch(/^(0\.0\.0\.0:0|127\.0\.0\.1:\d+)$/);
 });
