@@ -16,8 +16,8 @@ export type Handshake = {
   failed(reason: string): void;
 };
 
-/** `_parent`, the socket below, is not promised: only a report depends on it. */
-type Secure = tls.TLSSocket & { readonly _parent?: object };
+/** `_parent`, the socket below, is not promised: only what becomes of one that has gone needs it. */
+type Secure = tls.TLSSocket & { readonly _parent?: net.Socket };
 
 /** The broker cuts whoever has not logged in; this bound is only for what it does not know of. */
 const handshakeTimeoutMs = 120_000;
@@ -55,7 +55,8 @@ export class TlsDoor {
       handshakeTimeout: handshakeTimeoutMs,
     });
     this.#server.on("secureConnection", (socket) => {
-      const handshake = this.#take(socket);
+      // Behind a reset the system tells no peer any more; the socket below has been told before.
+      const handshake = this.#take(socket, (socket as Secure)._parent);
       if (clientCertificate === "required" && hasExpired(socket)) {
         // In this order: Node dies when the socket below goes first, inside of this event.
         socket.destroy();
@@ -119,8 +120,8 @@ export class TlsDoor {
     this.#ticketsSinceMs = systemClock.elapsedMs();
   }
 
-  #take(socket: net.Socket): Handshake | undefined {
-    const key = endsOf(socket);
+  #take(socket: net.Socket, named = socket): Handshake | undefined {
+    const key = endsOf(named);
     const handshake = this.#waiting.get(key);
     this.#waiting.delete(key);
     if (handshake === undefined) socket.destroy();

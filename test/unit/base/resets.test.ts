@@ -3,6 +3,7 @@
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import net from "node:net";
+import { Duplex } from "node:stream";
 import tls from "node:tls";
 import { describe, expect, onTestFinished, test } from "vitest";
 import WebSocket from "ws";
@@ -136,4 +137,31 @@ test.each([
   execFileSync(process.execPath, ["--eval", peer]);
   await expect.poll(() => made.length).toBe(1);
   expect(made[0]?.remote).toMatch(/^(0\.0\.0\.0:0|127\.0\.0\.1:\d+)$/);
+});
+
+test("TLS: what came with the end of the handshake is read, though a reset is behind it", async () => {
+  const { heard, port } = await listen(secure);
+  const below = net.connect({ host, port, noDelay: true });
+  await once(below, "connect");
+  // In one write: with nothing unsent, the reset overtakes nothing.
+  let held: Buffer[] | undefined;
+  const between = new Duplex({
+    read: () => undefined,
+    write: (bytes, _encoding, done) => {
+      if (held === undefined) below.write(bytes);
+      else held.push(bytes);
+      done();
+    },
+  });
+  below.on("data", (bytes) => {
+    held = held ?? [];
+    between.push(bytes);
+  });
+  const socket = tls.connect({ socket: between, host, ca: authority, minVersion: "TLSv1.3" });
+  onTestFinished(() => void socket.destroy());
+  await once(socket, "secureConnect");
+  await new Promise((resolve) => socket.write("bye", resolve));
+  below.write(Buffer.concat(held ?? []));
+  below.resetAndDestroy();
+  await expect.poll(() => heard).toEqual({ text: "bye", closes: 1 });
 });
