@@ -1,7 +1,9 @@
-// A write that meets a reset, on connections that are made of Node's sockets.
+// Resets that a write, an accept or a handshake meets, on real sockets.
 
+import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import net from "node:net";
+import { Duplex } from "node:stream";
 import tls from "node:tls";
 import { describe, expect, onTestFinished, test } from "vitest";
 import WebSocket from "ws";
@@ -38,7 +40,7 @@ async function turns(count: number): Promise<void> {
   for (let turn = 0; turn < count; turn++) await new Promise(setImmediate);
 }
 
-async function dial(options: ListenOptions) {
+async function listen(options: ListenOptions) {
   const heard = { text: "", closes: 0 };
   const made: ByteConnection[] = [];
   const accept = (connection: ByteConnection) => {
@@ -53,7 +55,12 @@ async function dial(options: ListenOptions) {
   };
   const listener = await nodeNetwork.listen({ host, port: 0 }, accept, options);
   onTestFinished(() => listener.close());
-  const below = net.connect({ ...listener.address, noDelay: true });
+  return { heard, made, port: (listener.address as { port: number }).port };
+}
+
+async function dial(options: ListenOptions) {
+  const { heard, made, port } = await listen(options);
+  const below = net.connect({ host, port, noDelay: true });
   await once(below, "connect");
   const say = await shakeHands(below, options);
   say("hello ");
@@ -116,4 +123,45 @@ describe.each([
     reset();
     await expect.poll(() => heard).toEqual({ text: "hello bye", closes: 1 });
   });
+});
+
+test.each([
+  ["TCP", {}],
+  ["TCP where others send a PROXY header", { proxy: { ...proxied.proxy!, trusts: () => false } }],
+  ["TLS", secure],
+  ["WebSocket", framed],
+])("%s: who is reset before its accept does not pass for a local peer", async (_name, options) => {
+  const { made, port } = await listen(options);
+  // This process accepts nothing meanwhile.
+  const peer = `const socket = net.connect(${port}, "${host}", () => socket.resetAndDestroy())`;
+  execFileSync(process.execPath, ["--eval", peer]);
+  await expect.poll(() => made.length).toBe(1);
+  expect(made[0]?.remote).toMatch(/^(0\.0\.0\.0:0|127\.0\.0\.1:\d+)$/);
+});
+
+test("TLS: what came with the end of the handshake is read, though a reset is behind it", async () => {
+  const { heard, port } = await listen(secure);
+  const below = net.connect({ host, port, noDelay: true });
+  await once(below, "connect");
+  // In one write: with nothing unsent, the reset overtakes nothing.
+  let held: Buffer[] | undefined;
+  const between = new Duplex({
+    read: () => undefined,
+    write: (bytes, _encoding, done) => {
+      if (held === undefined) below.write(bytes);
+      else held.push(bytes);
+      done();
+    },
+  });
+  below.on("data", (bytes) => {
+    held = held ?? [];
+    between.push(bytes);
+  });
+  const socket = tls.connect({ socket: between, host, ca: authority, minVersion: "TLSv1.3" });
+  onTestFinished(() => void socket.destroy());
+  await once(socket, "secureConnect");
+  await new Promise((resolve) => socket.write("bye", resolve));
+  below.write(Buffer.concat(held ?? []));
+  below.resetAndDestroy();
+  await expect.poll(() => heard).toEqual({ text: "bye", closes: 1 });
 });
