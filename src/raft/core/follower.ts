@@ -84,6 +84,10 @@ export function rewriteTail(state: RaftState, committedIndex: number, bytesMax: 
   if (state.role === "leader" || state.repairing || committedIndex <= lastIndex) return;
   const isAllLeft = log.startIndex === commit && log.storedIndex <= commit && commit < lastIndex;
   if (!isAllLeft || log.persisted < lastIndex || configurations.newestIndex > commit) return;
+  // The first entry of a term bars the changes of members that earlier leaders have left unfinished.
+  // Among an even number of voters one of those may have a majority that has heard of nothing since.
+  const mayLoseTerm = log.termAt(commit + 1) !== log.lastTerm;
+  if (mayLoseTerm && configurations.newest.voters.length % 2 === 0) return;
   const entries = log.tail(commit + 1);
   if (entries.reduce((sum, entry) => sum + entryBytes(entry), 0) > bytesMax) return;
   truncateFrom(state, commit + 1);

@@ -71,3 +71,31 @@ test.each([
   raft.rewriteTail(9, plenty);
   expect(written(raft)).toEqual([]);
 });
+
+test("a crash within it elects nobody by a change of members that a later term has outdated", () => {
+  const voters = [1, 2, 3, 4];
+  const hardState = { term: 2, vote: 0, commit: 0 };
+  const start = (entries: Entry[]) =>
+    new Raft(1, settings, longest, boot(voters, { hardState, entries }));
+  // 4 has removed 2 in term 1, and told nobody. 2 has committed entry 2 with 1 and 3; then it has
+  // removed 4, and gone on with 3 alone. To 4, the vote of 1 makes a majority.
+  const entries = [empty(1, 1), empty(2, 2)];
+  const raft = start(entries);
+  raft.rewriteTail(9, plenty);
+  const firstFlush = written(raft).slice(0, 1);
+  const restarted = start(firstFlush.length > 0 ? firstFlush : entries);
+  const request = { from: 4, to: 1, term: 3, lastIndex: 2, lastTerm: 1, transfer: false };
+  restarted.step({ type: "vote", ...request });
+  const answers = finish(restarted).flatMap(({ messagesAfterSync }) => messagesAfterSync);
+  expect(answers).toMatchObject([{ type: "vote-resp", granted: false }]);
+});
+
+test.each([
+  ["several terms among three voters", [1, 2, 3], [empty(1, 1), empty(2, 2)]],
+  ["one term among four", [1, 2, 3, 4], tail],
+])("a tail of %s is written again", (_, voters, entries) => {
+  const hardState = { term: 2, vote: 0, commit: 0 };
+  const raft = follower(boot(voters, { hardState, entries }));
+  raft.rewriteTail(9, plenty);
+  expect(written(raft)).toEqual(entries);
+});
