@@ -120,7 +120,13 @@ class Log implements WriteAheadLog {
         this.#newest.begun(segment.order);
       },
       onSynced: (segment, layout, spans) => {
-        for (const span of spans) this.#index.addSpan(segment, layout, span);
+        let hasReplaced = false;
+        for (const span of spans) {
+          hasReplaced ||= span.firstIndex <= (this.#index.get(span.shard)?.lastIndex ?? 0);
+          this.#index.addSpan(segment, layout, span);
+        }
+        // On a full volume the rest of the replacement needs their room, and no release comes.
+        if (hasReplaced) this.#retireFree();
       },
       onRecordSettled: (record) => this.#settle(record),
     });

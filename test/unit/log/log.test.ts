@@ -437,6 +437,18 @@ describe("replacement", () => {
   });
 });
 
+test("a replacement on a full volume gets the room of the records that it discards", async () => {
+  const harness = new LogHarness();
+  const log = await harness.open();
+  const records = recordsOf(1, 1, 40).map((each) => ({ ...each, payload: Buffer.alloc(400) }));
+  await harness.appendAll(log, records);
+  await harness.clock.advance(2_000);
+  harness.disk.setCapacity(2 ** 40 - harness.disk.freeBytes);
+  await harness.appendAll(log, records);
+  await harness.close(log);
+  expect(await harness.read(await harness.open(), 1)).toEqual(records);
+});
+
 test("who keeps the log is known behind a segment that was free when it ended", async () => {
   const harness = new LogHarness();
   const log = await harness.open();
