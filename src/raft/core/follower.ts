@@ -76,7 +76,7 @@ export function onSnapshot(state: RaftState, message: SnapshotMessage): void {
  * Hands the entries above the commit index to the disk again, as if a leader had replaced them by
  * themselves, where they are all that is left of the log. A crash in between may lose some that were
  * acknowledged. So only below `committedIndex`, which a majority holds without this node, and no
- * change of members: docs/decisions/200-tails-that-move.md.
+ * change of members or terms: docs/decisions/200-tails-that-move.md.
  */
 export function rewriteTail(state: RaftState, committedIndex: number, bytesMax: number): void {
   const { log, configurations } = state;
@@ -85,9 +85,7 @@ export function rewriteTail(state: RaftState, committedIndex: number, bytesMax: 
   const isAllLeft = log.startIndex === commit && log.storedIndex <= commit && commit < lastIndex;
   if (!isAllLeft || log.persisted < lastIndex || configurations.newestIndex > commit) return;
   // The first entry of a term bars the changes of members that earlier leaders have left unfinished.
-  // Among an even number of voters one of those may have a majority that has heard of nothing since.
-  const mayLoseTerm = log.termAt(commit + 1) !== log.lastTerm;
-  if (mayLoseTerm && configurations.newest.voters.length % 2 === 0) return;
+  if (log.termAt(commit + 1) !== log.lastTerm) return;
   const entries = log.tail(commit + 1);
   if (entries.reduce((sum, entry) => sum + entryBytes(entry), 0) > bytesMax) return;
   truncateFrom(state, commit + 1);

@@ -89,13 +89,3 @@ test("a crash within it elects nobody by a change of members that a later term h
   const answers = finish(restarted).flatMap(({ messagesAfterSync }) => messagesAfterSync);
   expect(answers).toMatchObject([{ type: "vote-resp", granted: false }]);
 });
-
-test.each([
-  ["several terms among three voters", [1, 2, 3], [empty(1, 1), empty(2, 2)]],
-  ["one term among four", [1, 2, 3, 4], tail],
-])("a tail of %s is written again", (_, voters, entries) => {
-  const hardState = { term: 2, vote: 0, commit: 0 };
-  const raft = follower(boot(voters, { hardState, entries }));
-  raft.rewriteTail(9, plenty);
-  expect(written(raft)).toEqual(entries);
-});
