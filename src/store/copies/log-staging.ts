@@ -30,7 +30,7 @@ import {
 } from "./copy-source.ts";
 import { copyOwnBlocks, joinIndex, type SlabJoin } from "./joined-slab.ts";
 import { damagedMark, hashLasting } from "./log-supply.ts";
-import { checkpointOf, readNote, removeNote, type StagedSlab, writeNote } from "./staged.ts";
+import { checkpointOf, removeNote, type StagedSlab, stagedFolders, writeNote } from "./staged.ts";
 
 export type LogStagingParts = {
   readonly dir: string;
@@ -89,7 +89,9 @@ export async function stageLog(
   parts: LogStagingParts,
 ): Promise<StagedLog> {
   const { clock } = parts.kv;
-  const slabs = [...((await readNote({ dir: parts.dir, ...parts.kv }))?.slabs ?? [])];
+  // A note that could not be removed behind its switch names the folders of this replica.
+  const place = { dir: parts.dir, ...parts.kv };
+  const slabs = [...(await stagedFolders(place, parts.store.checkpoint.index))];
   const round = async (asOf: readonly KvEntry[]) => {
     const beganMs = clock.elapsedMs();
     const staged = await new LogStaging(source, asOf, parts, slabs).run();

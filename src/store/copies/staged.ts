@@ -69,7 +69,7 @@ export const noCopy: CopySource = {
 
 const noteName = "staged";
 
-export async function readNote(place: CopyPlace): Promise<StagingNote | undefined> {
+async function readNote(place: CopyPlace): Promise<StagingNote | undefined> {
   const note = await readCopy(place, noteName, decodeNote);
   return typeof note === "string" ? undefined : note;
 }
@@ -93,7 +93,7 @@ export function removeNote(place: CopyPlace): Promise<void> {
 export async function stagedFolders(
   place: CopyPlace,
   checkpointIndex: number,
-): Promise<readonly SlabName[]> {
+): Promise<readonly StagedSlab[]> {
   const note = await readNote(place);
   if (note === undefined) return [];
   if (note.index > checkpointIndex) return note.slabs;
