@@ -74,6 +74,8 @@ export type ShardOpenerParts = {
   readonly mapCopySizes: MapCopySizes;
   readonly phase: (name: string) => void;
   readonly onFailure: (error: CodedError) => void;
+  /** A shard has switched to what it copied: no count of sealed blocks or rows knows of that. */
+  readonly onCopied: (member: Membership) => void;
 };
 
 /** What a log shard needs of its database. */
@@ -173,6 +175,7 @@ export class ShardOpener {
             // The next copy or start removes it.
             this.#parts.logger.warn("store.copy_failed", { path: dir, reason: error.message });
           });
+          this.#parts.onCopied(member);
         };
         return { ...staged, settle, slab: makeSlab(staged.kv) };
       };
@@ -316,7 +319,10 @@ export class ShardOpener {
         sweep.around(() =>
           stageLog(source, facts, { ...place, own, generations: log.generations }),
         ),
-      onMoved: (tailUs) => context.onMoved(log, tailUs),
+      onMoved: (tailUs) => {
+        context.onMoved(log, tailUs);
+        this.#parts.onCopied(member);
+      },
     });
     const own = log.supply(store);
     closer.own(log);

@@ -174,6 +174,7 @@ export class LocalStore implements Store {
       mapCopySizes: settings.mapCopySizes,
       phase: (name) => components.phase?.(name),
       onFailure: (error) => this.#fail(error),
+      onCopied: ({ group }) => this.#groups.keeper?.measureSoon(group),
     });
     this.#time = opener.time;
     this.partCounters = {

@@ -40,3 +40,24 @@ test.each([
   expect(await rig.foldersOf(third)).not.toContain(own.toSorted().at(-1));
   await rig.expectEqual();
 });
+
+test.each(["messages", "state"])(
+  "what was copied of %s counts for the quota at once",
+  async (of) => {
+    const rig = await begin("measured copy");
+    const third = rig.node(3);
+    await rig.run(third.stop());
+    rig.valueBytes = 50_000;
+    for (let n = 0; n < 40; n++) {
+      if (of === "messages") await rig.publish(1);
+      else await rig.put([{ key: `r/${n}`, value: Buffer.alloc(50_000, n) }]);
+    }
+    rig.valueBytes = 0;
+    await rig.cut();
+    const { operator } = await rig.run(rig.open(third));
+    await rig.settle();
+    await rig.world.clock.advance(2_000);
+    const { physicalBytes, logBytes } = operator.groups()[0]!;
+    expect(physicalBytes - logBytes).toBeGreaterThan(2_000_000);
+  },
+);
