@@ -10,11 +10,18 @@
 // starts and stops with these timers.
 
 import { type Cancel, isCodedError } from "../base/index.ts";
-import type { MapEntry, MapShard } from "../store/index.ts";
+import { type MapEntry, type MapShard, unescapeLevel } from "../store/index.ts";
 import type { Closing } from "./closing.ts";
 import type { SessionContext } from "./context.ts";
 import { decodeDue, decodeLive, type LiveRecord, neverUs } from "./core/records.ts";
-import { dueOfKey, duePrefix, livePrefix, numberLevel } from "./keys.ts";
+import {
+  clientOfDue,
+  dueOfKey,
+  duePrefix,
+  isHashedLevel,
+  livePrefix,
+  numberLevel,
+} from "./keys.ts";
 import { allEnded, Lanes } from "./lanes.ts";
 import type { LeftWills } from "./left-wills.ts";
 import { eachEntry } from "./listing.ts";
@@ -206,7 +213,11 @@ export class SessionTimers {
   async #settle(shard: MapShard, entry: MapEntry): Promise<boolean> {
     const { context } = this.#options;
     try {
-      const { clientId } = decodeDue(entry.value);
+      const level = clientOfDue(entry.key);
+      // By the key where that tells: a session whose row alone is damaged still expires.
+      const clientId = isHashedLevel(level)
+        ? decodeDue(entry.value).clientId
+        : unescapeLevel(level);
       await this.#inTurn(clientId, () => this.#settleClient(shard, clientId, entry));
       return true;
     } catch (error) {
@@ -214,10 +225,11 @@ export class SessionTimers {
       if (isCodedError(error, "STORE_GUARD_FAILED")) return true;
       context.logger.warn("session.timer_failed", { key: entry.key, error });
       if (!isCodedError(error) || error.kind !== "corrupt") return false;
-      // What cannot be read would be met for ever: the deadline goes, the session waits for its
-      // client.
       context.counters.recordsCorrupt++;
-      return this.#drop(shard, entry.key);
+      return this.#putOff(shard, entry).then(
+        () => true,
+        () => false, // tried again with the next sweep, like the deadline itself
+      );
     }
   }
 
@@ -226,18 +238,19 @@ export class SessionTimers {
     return turnstile.run(clientId, () => context.largeSessions.run(clientId, task));
   }
 
-  async #drop(shard: MapShard, key: string): Promise<boolean> {
-    try {
-      const { writer } = this.#options.context.checkpointer(shard);
-      await writer.write(() => ({ writes: [deleteKey(key)], guards: [] }));
-      return true;
-    } catch {
-      // Tried again with the next sweep, like the deadline itself.
-      return false;
-    }
+  /**
+   * What cannot be read would be met for ever: the session waits for its client or an operator. It
+   * keeps a row, by which it is counted and found.
+   */
+  async #putOff(shard: MapShard, { key, value, timeUs }: MapEntry): Promise<void> {
+    const { writer } = this.#options.context.checkpointer(shard);
+    const never = `${duePrefix}${numberLevel(neverUs)}/${clientOfDue(key)}`;
+    const writes = [deleteKey(key), { key: never, value }];
+    await writer.write(() => ({ writes, guards: [{ key, timeUs }] }));
   }
 
-  async #settleClient(shard: MapShard, clientId: string, { key, timeUs }: MapEntry): Promise<void> {
+  async #settleClient(shard: MapShard, clientId: string, entry: MapEntry): Promise<void> {
+    const { key, timeUs } = entry;
     if (this.#stopped) return;
     const { closing, context, lookUp, isConnected } = this.#options;
     const stored = isConnected(clientId) ? undefined : await lookUp.read(clientId);
@@ -245,6 +258,11 @@ export class SessionTimers {
     if (stored !== undefined && current) {
       await closing.settle(stored);
       return;
+    }
+    // Damage has taken its claim, and messages are still kept for its filters.
+    if (stored === undefined && !isConnected(clientId)) {
+      const [filter] = context.table.filtersAt(clientOfDue(key));
+      if (filter !== undefined) return this.#putOff(shard, entry);
     }
     // Nobody's deadline any more: the client is back, or the session is gone.
     const { writer } = context.checkpointer(shard);

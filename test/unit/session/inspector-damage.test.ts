@@ -59,3 +59,45 @@ test("a session of a newer version is not taken for damage", async () => {
   const { end } = await damaged("session/s/ids", Buffer.from([99, 0]));
   await expect(end({ clientId: "s" })).rejects.toMatchObject({ code: "SESSION_RECORD_VERSION" });
 });
+
+/** `s` has subscribed `t` and left for a minute, which has passed; then the broker has restarted. */
+async function pastDeadline(prefix: string, value: Buffer | undefined) {
+  const world = await World.start();
+  const s = await world.client("s").connect({ expiryS: 60 });
+  await s.subscribe("t");
+  await s.drop();
+  await world.advance(100);
+  const shard = world.store.state("s");
+  const key = shard.keys().find((each) => each.startsWith(prefix))!;
+  shard.write([{ key, value }], [], () => undefined);
+  await world.advance(100);
+  await world.crash();
+  await world.advance(120_000);
+  await world.crash();
+  world.logged.length = world.warned.length = 0;
+  await world.advance(120_000);
+  expect(world.warned).toEqual([]);
+  return world;
+}
+
+function expectNothingLeft(world: World): void {
+  expect(world.store.stateShards.flatMap((shard) => shard.keys())).toEqual([]);
+  expect([...world.store.interest.counts.keys()]).toEqual([]);
+  expect(world.sessions.counts().durable).toBe(0);
+}
+
+test.each([
+  ["session/s/claim", "damaged", garbage],
+  ["session/s/claim", "gone", undefined],
+  ["session/s/closed", "damaged", garbage],
+])("a session whose row %s is %s can be ended past its deadline", async (key, _how, value) => {
+  const world = await pastDeadline(key, value);
+  expect(world.sessions.counts().durable).toBe(1);
+  const ending = world.sessions.inspector.end({ clientId: "s" }, { countMax: 1, dryRun: false });
+  expect(await world.clock.complete(ending)).toMatchObject({ clientIds: ["s"] });
+  expectNothingLeft(world);
+});
+
+test("a session of which only the row of its deadline is damaged expires", async () => {
+  expectNothingLeft(await pastDeadline("due/", garbage));
+});
