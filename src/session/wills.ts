@@ -32,6 +32,8 @@ export type MarkedWill = {
   /** Undefined: not stored. Names the writer too. */
   readonly key: string | undefined;
   attempts: number;
+  /** Its failure is in the log. The attempt behind a fenced one may be the first that fails. */
+  isLogged?: boolean;
   /** Commit time of the mark as this node has read it, where others may have it too. */
   readUs?: number;
   /** Where its writer was opened: a hook may have changed the topic. */
@@ -329,10 +331,10 @@ export class WillFirer {
 
   #retry(marked: MarkedWill, error: unknown): void {
     const { counters, logger } = this.#context;
-    const { record, attempts } = marked;
-    const { clientId } = record;
+    const { clientId } = marked.record;
     counters.willsFailed++;
-    if (attempts === 1) logger.warn("session.will_failed", { clientId, error });
+    if (!marked.isLogged) logger.warn("session.will_failed", { clientId, error });
+    marked.isLogged = true;
     this.#add(marked);
     this.#planRetry(clientId);
   }

@@ -515,6 +515,19 @@ describe("wills", () => {
     await world.advance(6000);
     expect(world.wills).toEqual(["s w bye", "s w bye"]);
   });
+
+  test("a will that fails behind a fenced first attempt is logged, once", async () => {
+    const world = await World.start();
+    world.failWills = storeError("STORE_QUOTA_EXCEEDED", "limit");
+    await (await world.client("s").connect({ expiryS: 3600, will: bye })).drop();
+    await world.advance(1000);
+    await world.crash();
+    world.warned.length = 0;
+    world.failWills = storeError("STORE_WRITER_FENCED", "conflict");
+    await world.advance(60_000);
+    expect(world.sessions.counters.willsFailed).toBeGreaterThan(1);
+    expect(world.warned).toEqual(["session.will_failed"]);
+  });
 });
 
 function allKeys(world: World): string[] {
