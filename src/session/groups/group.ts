@@ -283,7 +283,23 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
       this.#wait(message);
       return;
     }
-    if (this.#dealLive(message, false) === "wait") this.#wait(message);
+    if (this.#dealLive(message, false) !== "wait") return;
+    if (message.qos > 0 || !this.#dealToBusy(message)) this.#wait(message);
+  }
+
+  #dealToBusy(message: Ttv): boolean {
+    const members = this.#places ?? [];
+    const first = members.length === 0 ? 0 : this.#choice.first(members, message);
+    for (let step = 0; step < members.length; step++) {
+      const at = (first + step) % members.length;
+      const { member, subscriptions } = members[at] as Connected;
+      const choice = chooseDelivery(message, subscriptions, "") as Choice;
+      if (!member.takeAlthoughBusy?.({ message, choice, source: nowhere, dup: false })) continue;
+      this.#choice.took(members, at);
+      this.#context.counters.groupMessagesDealt++;
+      return true;
+    }
+    return false;
   }
 
   get isBusy(): boolean {

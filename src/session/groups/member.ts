@@ -24,6 +24,8 @@ export interface Member extends Candidate {
   readonly hasRoom: boolean;
   /** `filter`: the whole of its group. "wait": `MemberGroup.freed` is called when there is room. */
   deal(outgoing: Outgoing, filter: string): "taken" | "wait" | Unfit;
+  /** QoS 0 that would be dropped, if `deal` has refused it only because other things come first. */
+  takeAlthoughBusy?(outgoing: Outgoing): boolean;
   /** Of a member that can be told what its group has lost. */
   readonly hearer?: Pick<SessionLink, "lost"> | undefined;
   /** The group has it durably that this member holds the message. */
@@ -182,12 +184,18 @@ export class SharedMember implements Member {
   deal(outgoing: Outgoing, filter: string): "taken" | "wait" | Unfit {
     if (filter === this.#kept?.filter) this.#stopKeeping();
     if (this.#kept !== undefined && outgoing.choice.qos > 0) return "wait";
-    const outcome = this.#offer(outgoing);
+    const outcome = this.#isBusy() ? "wait" : this.#offer(outgoing);
     if (outcome === "wait") {
       this.#hasRefusedQos0 ||= outgoing.choice.qos === 0;
       this.#fullSinceMs ??= this.#host.clock.elapsedMs();
     } else if (filter !== this.#lastFilter) this.#hadTurn(filter);
     return outcome;
+  }
+
+  /** As QoS 0 of its own: past the queue of a session in memory, behind what is sent again. */
+  takeAlthoughBusy(outgoing: Outgoing): boolean {
+    const isListening = !this.durable || this.#host.mayTake();
+    return isListening && this.#isBusy() && this.#offer(outgoing) === "taken";
   }
 
   #hadTurn(filter: string): void {
@@ -205,7 +213,7 @@ export class SharedMember implements Member {
   #offer(outgoing: Outgoing): "taken" | "wait" | Unfit {
     const { link, outbound } = this.#host;
     const { message, choice } = outgoing;
-    if (this.#isBusy() || (isStored(outgoing.source) && link.awaitsRules?.())) return "wait";
+    if (isStored(outgoing.source) && link.awaitsRules?.()) return "wait";
     const { qos, retain, identifiers } = choice;
     const delivery = { qos, dup: outgoing.dup, retain, packetId: 0, subscriptionIds: identifiers };
     const unfit = link.unfit(message, delivery);

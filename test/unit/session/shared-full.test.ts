@@ -90,3 +90,45 @@ describe.each([
     expect(members.map(payloads)).toEqual([[], [], ["m"]]);
   });
 });
+
+describe.each(["a queue of its own", "resends"])("a member with %s", (what) => {
+  async function start() {
+    const world = await World.start();
+    const isDurable = what === "resends";
+    const expiryS = isDurable ? 3600 : 0;
+    const s = await world.client("s").connect({ expiryS, receiveMaximum: isDurable ? 2 : 1 });
+    await s.subscribe("own");
+    await s.subscribe(shared, { qos: 0 });
+    for (const payload of ["first", "second"]) await world.publish("p", "own", payload);
+    await world.advance(100);
+    if (isDurable) {
+      await s.drop();
+      await s.connect({ expiryS, receiveMaximum: 1 });
+      await world.advance(100);
+    }
+    s.take();
+    const publish = async (payload: string): Promise<void> => {
+      await world.publish("p", "t/x", payload, { qos: 0 });
+      await world.advance(100);
+    };
+    return { world, s, publish };
+  }
+
+  test("gets QoS 0 of its group that no other takes", async () => {
+    const { world, s, publish } = await start();
+    await publish("m");
+    s.puback(1);
+    await world.advance(100);
+    expect(payloads(s).toSorted()).toEqual(["m", "second"]);
+    expect(world.sessions.counters.qos0Dropped).toBe(0);
+  });
+
+  test("leaves QoS 0 to a member that is free", async () => {
+    const { world, publish } = await start();
+    const free = await world.client("free").connect({ expiryS: 0 });
+    await free.subscribe(shared, { qos: 0 });
+    free.take();
+    for (const payload of ["m1", "m2"]) await publish(payload);
+    expect(payloads(free)).toEqual(["m1", "m2"]);
+  });
+});
