@@ -182,7 +182,7 @@ export class Tasks {
     if (verb === "cancel") this.#cancelled(live.stored);
     await this.#save();
     if (next === "cancelled") {
-      await live.work;
+      await this.#stepEnded(live);
       await this.#removeFile(live.stored);
       if (isEvacuation(live) && !this.#active().some(isEvacuation)) this.#store?.door().open();
     }
@@ -204,6 +204,13 @@ export class Tasks {
     this.#isLeft = !(await settlesWithin(this.#components.clock, stepWaitMsMax, steps));
     await this.#saving;
     if (this.#saveFault !== undefined) await this.#save();
+  }
+
+  /** A file must not be written behind its removal, nor a door shut behind its opening. */
+  async #stepEnded(live: Live): Promise<void> {
+    const { stored, work = Promise.resolve() } = live;
+    if (stored.kind === "export" || isEvacuation(live)) await work;
+    else await settlesWithin(this.#components.clock, stepWaitMsMax, work);
   }
 
   /** Writes once more where the last write has failed. @throws ADMIN_TASK_NOT_SAVED. */

@@ -351,6 +351,17 @@ test("a drop that waits on a full volume says so, for as long as that lasts", as
   expect(tasks.get(id).phase).toBe("removing folders");
 });
 
+test("a cancel is answered while the step of a drop waits for room, and no other follows", async () => {
+  const { open, store, clock, pass, dropped } = machine(600_000);
+  const tasks = await open();
+  tasks.begin(store);
+  const { id } = await clock.complete(tasks.start("drop", { untilUs: 30 }));
+  await pass(1000);
+  expect((await clock.complete(tasks.steer(id, "cancel"), 11_000)).state).toBe("cancelled");
+  await pass(2_000_000);
+  expect([tasks.get(id).state, dropped]).toEqual(["cancelled", [10]]);
+});
+
 test("a drop whose step finds no leader goes on when there is one", async () => {
   const { open, store, clock, pass, dropped } = machine();
   const tasks = await open();
