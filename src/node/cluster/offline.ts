@@ -7,6 +7,7 @@ import {
   adoptMember as adoptDirectory,
   becomeFirstReplica,
   becomeMember,
+  clusterErrors,
   type FirstReplica,
   isMemberDir,
   type MemberSurvey,
@@ -166,6 +167,8 @@ async function withMember<T>(
   const isThere = await components.disk.exists(path).catch(() => true); // told by the opening
   // Opening would make it, and a member's directory that is moved there later would land inside.
   if (!isThere) throw nodeErrors.dataDirFailed({ path, reason: "it does not exist" });
+  // Opening would stamp it as a site of its own, such as the mount point of a missing volume.
+  if (await holdsNoData(components, path)) throw clusterErrors.notMember({ dir: path });
   const closer = new Closer();
   try {
     const dataDir = closer.own(await openDataDir(path, components, "member"));
@@ -176,6 +179,11 @@ async function withMember<T>(
   } finally {
     await closer.close();
   }
+}
+
+async function holdsNoData({ disk }: Components, path: string): Promise<boolean> {
+  const entries = await disk.list(path).catch(() => undefined); // told by the opening
+  return entries?.every(({ name }) => !["raft", "db", "log"].includes(name)) ?? false;
 }
 
 /**

@@ -166,3 +166,11 @@ test.each(["recover", "adopt"])("cluster %s at a path that is not there makes no
     ]);
   }),
 );
+
+test.each(["recover", "adopt"])("cluster %s leaves an empty directory empty", (verb) =>
+  withTemporaryFolder(async (folder) => {
+    const keys = "--set cluster.name=plant --set cluster.node=n1";
+    const { said } = await run(`cluster ${verb} --data ${folder} ${keys}`);
+    expect([said, readdirSync(folder)]).toEqual([expect.stringContaining("of no member"), []]);
+  }),
+);
