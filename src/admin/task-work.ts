@@ -125,6 +125,7 @@ async function patiently(
  */
 function checkDatabase({ stored: { options, shardsLeft }, store }: TaskRun): void {
   const { database, shard } = options;
+  if (database === undefined && shard === undefined) return;
   if (store.operator.shards(database).some(({ number }) => shardsLeft.includes(number))) return;
   if (database !== undefined) throw storeErrors.databaseMissing({ database });
   if (shard !== undefined) throw storeErrors.shardMissing({ shard });
