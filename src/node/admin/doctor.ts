@@ -199,7 +199,7 @@ async function ballastCheck({ dir, disk, settings }: Patient): Promise<Advice> {
     name,
     state: "warning",
     message: "none is there: the next full volume may keep the node from starting",
-    help: "It is made by a running node when the volume has room.",
+    help: "A running node makes it some time after its start, when the volume has room.",
   };
 }
 
