@@ -3,7 +3,6 @@
 
 import { describeSize } from "../base/index.ts";
 import type { Overdue } from "./checkpointer.ts";
-import type { MissingReason } from "./core/missing.ts";
 import type { Databases } from "./databases.ts";
 import type { Groups } from "./groups.ts";
 import type { Hang } from "./hang-watch.ts";
@@ -102,17 +101,15 @@ function shardAlarms(databases: Databases): Alarm[] {
   return databases.list.flatMap(({ record, shards }) =>
     shards.flatMap((open): Alarm[] => {
       const { shard, log } = open;
-      const missing = log?.generations.missing ?? [];
-      const lastOf = (reason: MissingReason): number =>
-        missing.findLast((span) => span.reason === reason)?.untilUs ?? 0;
       const lostUs = Math.max(
-        lastOf("damaged"),
+        log?.generations.dropped.lastUs("damaged") ?? 0,
         log?.generations.blockLostUs ?? 0,
         ...shard.recoveries.map(({ toUs }) => toUs),
       );
-      if (lostUs === 0) return [];
       // Nobody misses any more what would have been dropped by now.
-      if (lostUs <= ("pastLossUs" in open ? open.pastLossUs : lastOf("expired"))) return [];
+      const pastUs =
+        "pastLossUs" in open ? open.pastLossUs : open.log.generations.dropped.lastUs("expired");
+      if (lostUs === 0 || lostUs <= pastUs) return [];
       return [
         {
           name: "data_damaged",

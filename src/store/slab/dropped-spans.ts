@@ -36,9 +36,14 @@ export class DroppedSpans {
     return this.#sorted;
   }
 
+  /** Where the newest span that has gone for this reason ends; 0: none has. */
+  lastUs(reason: MissingReason): number {
+    return this.#sorted.findLast((span) => span.reason === reason)?.untilUs ?? 0;
+  }
+
   /** Generations that were set aside, and would not have been dropped by now. */
   setAside(): number[] {
-    const droppedUs = this.#sorted.findLast(({ reason }) => reason === "expired")?.untilUs ?? 0;
+    const droppedUs = this.lastUs("expired");
     return [...this.#spans]
       .filter(([, { reason, untilUs }]) => reason === "damaged" && untilUs > droppedUs)
       .map(([number]) => number);

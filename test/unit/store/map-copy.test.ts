@@ -143,12 +143,17 @@ describe("the copy of many rows", () => {
     expect(mended.map(({ fields }) => fields?.isComplete)).toEqual([true]);
   });
 
-  test("with a rotten part is no copy, and says so", async () => {
+  async function beyondMending(): Promise<StoreMachine> {
     const m = machine(3);
     await fill(m);
     m.kill();
     m.disk.flipBit(`${dir}/${(await copies(m)).find((name) => name.endsWith("-1"))}`, 300);
     m.kv.hollow(`${dir}/map`);
+    return m;
+  }
+
+  test("with a rotten part is no copy, and says so", async () => {
+    const m = await beyondMending();
     await m.boot();
     const mended = m.events.filter(({ event }) => event === "store.map_mended");
     expect(mended.map(({ fields }) => fields?.isComplete)).toEqual([false]);
@@ -156,11 +161,7 @@ describe("the copy of many rows", () => {
   });
 
   test("that cannot mend its store leaves an alarm, at each start within a week", async () => {
-    const m = machine(3);
-    await fill(m);
-    m.kill();
-    m.disk.flipBit(`${dir}/${(await copies(m)).find((name) => name.endsWith("-1"))}`, 300);
-    m.kv.hollow(`${dir}/map`);
+    const m = await beyondMending();
     const dayUs = 24 * 3600 * 1_000_000;
     // The start that finds it tells, however old the rows were.
     for (const days of [8, -2]) {

@@ -36,6 +36,19 @@ test("a generation that the last checkpoint covers is sealed at the next start, 
   expect(generations.map(({ state }) => state)).toEqual(["sealed", "current"]);
 });
 
+async function withEmptySlab() {
+  const m = oneShard(5, { openSlabsMax: 1, restingTriesBytesMax: 1 });
+  const { store } = await m.boot();
+  await m.clock.complete(append(store, appendRequest("t/0", "gone", { expiryUs: 1 })));
+  await m.clock.complete(store.rotate());
+  await fill(m, store, 1);
+  const reader = new Reader(store, ["t/0"], new Map());
+  await atTail(m, reader);
+  // No block is left of the first generation, whose read would bring its topics back.
+  await m.clock.complete(store.operator.repack({ all: true }));
+  return { m, store, reader };
+}
+
 describe("open slabs", () => {
   test("above the limit the least used rests, and opens again for its next reader", async () => {
     const m = oneShard(1, { openSlabsMax: 2 });
@@ -78,15 +91,7 @@ describe("open slabs", () => {
     ],
   ])("%s goes on where another reader makes its slab forget its topics", async (_, work) => {
     for (let steps = -6; steps < 12; steps++) {
-      const m = oneShard(5, { openSlabsMax: 1, restingTriesBytesMax: 1 });
-      const { store } = await m.boot();
-      await m.clock.complete(append(store, appendRequest("t/0", "gone", { expiryUs: 1 })));
-      await m.clock.complete(store.rotate());
-      await fill(m, store, 1);
-      const reader = new Reader(store, ["t/0"], new Map());
-      await atTail(m, reader);
-      // No block is left of the first generation, whose read would bring its topics back.
-      await m.clock.complete(store.operator.repack({ all: true }));
+      const { m, store, reader } = await withEmptySlab();
       const [first, second] = reader.refs as [TtvRef, TtvRef];
       await m.clock.complete(store.fetch([first]));
       const behind = async (count: number, call: () => Promise<unknown>) => {
@@ -100,14 +105,7 @@ describe("open slabs", () => {
 
   test("a repack goes on where a slab without blocks forgets its topics as it begins", async () => {
     for (let steps = 0; steps < 8; steps++) {
-      const m = oneShard(5, { openSlabsMax: 1, restingTriesBytesMax: 1 });
-      const { store } = await m.boot();
-      await m.clock.complete(append(store, appendRequest("t/0", "gone", { expiryUs: 1 })));
-      await m.clock.complete(store.rotate());
-      await fill(m, store, 1);
-      const reader = new Reader(store, ["t/0"], new Map());
-      await atTail(m, reader);
-      await m.clock.complete(store.operator.repack({ all: true }));
+      const { m, store, reader } = await withEmptySlab();
       const { slabOf } = Generations.prototype;
       const asking = vi.spyOn(Generations.prototype, "slabOf");
       asking.mockImplementationOnce(async function (this: Generations, number) {
