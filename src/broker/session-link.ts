@@ -71,6 +71,10 @@ export class ClientLink implements SessionLink {
     this.#pace = device && createRate(device.messagesPerS, clock.elapsedMs());
   }
 
+  get lacksOptions(): boolean {
+    return this.version === 4 && !this.#parts.core.connectPacket.bridge;
+  }
+
   publish(message: Ttv, delivery: Delivery): SendResult {
     const result = this.#publish(message, delivery);
     this.#parts.tap.deliver(message.topic, message.frame.length, delivery, result);

@@ -57,6 +57,8 @@ export type Unfit = "too_large" | "denied";
 export interface SessionLink {
   /** 4 for MQTT 3.1 and 3.1.1, 5 for MQTT 5. */
   readonly version: 4 | 5;
+  /** It cannot have asked for No Local or Retain As Published: before MQTT 5, and no bridge. */
+  readonly lacksOptions?: boolean;
   /** The client's Receive Maximum (65,535 when not given). */
   readonly receiveMaximum: number;
   /**

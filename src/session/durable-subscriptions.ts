@@ -15,7 +15,7 @@
 import { type CodedError, isCodedError, SlimMap } from "../base/index.ts";
 import type { MapWrite, Positions, SubscriberFilter } from "../store/index.ts";
 import { filterTextMatches, splitTopic } from "../topic/index.ts";
-import type { SubscribeResult, Subscription } from "./api.ts";
+import type { SessionLink, SubscribeResult, Subscription } from "./api.ts";
 import { type BarrierParts, reachLogs, reachStates, stateTail } from "./barriers.ts";
 import type { SessionContext } from "./context.ts";
 import { encodeJob, encodeSubscription, type SubscriptionRecord } from "./core/records.ts";
@@ -27,7 +27,7 @@ import type { SessionKeys } from "./keys.ts";
 import { RequestBatches } from "./request-batches.ts";
 import type { RetainedJobs } from "./retained-jobs.ts";
 import type { BuiltWrites, StateOperation } from "./state-writer.ts";
-import { deleteKey, guarded } from "./stored-session.ts";
+import { deleteKey, guarded, type StoredSession } from "./stored-session.ts";
 
 /** The session, as its subscriptions see it. */
 export interface SubscriptionsHost {
@@ -76,13 +76,15 @@ export class DurableSubscriptions {
     context: SessionContext,
     host: SubscriptionsHost,
     jobs: RetainedJobs,
-    records: readonly SubscriptionRecord[],
+    stored: Pick<StoredSession, "subscriptions">,
+    link: Pick<SessionLink, "lacksOptions">,
   ) {
     this.#context = context;
     this.#host = host;
     this.#jobs = jobs;
     this.#interest = interestOf(context, host.clientId);
-    for (const record of records) {
+    for (const row of stored.subscriptions) {
+      const record = link.lacksOptions ? withoutOptions(row) : row;
       const { subscription } = record;
       // What was published while the session was away is skipped at QoS 0.
       const known = subscription.qos === 0 ? { subscription, start: context.store.tail() } : record;
@@ -459,6 +461,13 @@ export class DurableSubscriptions {
 export function asksRetained(subscription: Subscription, isNew: boolean): boolean {
   if (sharedTopicFilter(subscription.filter) !== undefined) return false;
   return subscription.retainHandling === 0 || (subscription.retainHandling === 1 && isNew);
+}
+
+/** RETAIN is 0 for such a client (311:3.3.1-9). The row stays, for a return with MQTT 5. */
+function withoutOptions(record: SubscriptionRecord): SubscriptionRecord {
+  const { subscription, start } = record;
+  if (!subscription.noLocal && !subscription.retainAsPublished) return record;
+  return { subscription: { ...subscription, noLocal: false, retainAsPublished: false }, start };
 }
 
 function isLasting(record: SubscriptionRecord | undefined): record is SubscriptionRecord {

@@ -131,7 +131,7 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
     const from = { positions: stored.cursor, dropped: stored.dropped };
     const parts = { host: this, link, outbound, reservation, jobs };
     this.#dispatch = new Dispatch(context, parts, from);
-    this.#subscriptions = new DurableSubscriptions(context, this, jobs, stored.subscriptions);
+    this.#subscriptions = new DurableSubscriptions(context, this, jobs, stored, link);
     this.#restore(stored);
   }
 

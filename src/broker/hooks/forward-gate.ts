@@ -64,6 +64,10 @@ export class ForwardGate implements SessionLink {
     this.receiveMaximum = parts.link.receiveMaximum;
   }
 
+  get lacksOptions(): boolean {
+    return this.#parts.link.lacksOptions === true;
+  }
+
   publish(message: Ttv, delivery: Delivery): SendResult {
     // Taken, it would stand in the way of QoS 0.
     if (delivery.qos > 0 && this.#parts.isDurable() && this.awaitsRules()) return "full";
