@@ -154,10 +154,14 @@ export class WebSocketDoor {
     }
     const { strangerBytesMax, messageBytesMax } = this.#rules;
     const early = behindHead === undefined ? head : Buffer.concat([head, behindHead]);
+    let isUpgraded = false;
     this.#webSockets.handleUpgrade(request, socket, early, (webSocket) => {
+      isUpgraded = true;
       const names = { remote, certificate, strangerBytesMax, messageBytesMax };
       upgrade.done(new WebSocketConnection(webSocket, socket, names));
     });
+    // ws decides within the call, and answers what it refuses by itself.
+    if (!isUpgraded && socket.writableEnded) upgrade.failed("a malformed upgrade");
   }
 }
 

@@ -340,3 +340,24 @@ test("a head that ends in bare line feeds is refused without a wait for more", a
   socket.resume().write("GET / HTTP/1.0\n\n");
   await expect.poll(() => seen.refused, { timeout: 10_000 }).toHaveLength(1);
 });
+
+test.each([
+  ["Sec-WebSocket-Key", "short"],
+  ["Sec-WebSocket-Version", "7"],
+  ["Sec-WebSocket-Protocol", "mqtt, mqtt"],
+  ["Upgrade", "h2c"],
+])("an upgrade with a wrong %s is told as refused", async (name, value) => {
+  const { socket, seen } = await dial({ webSocket });
+  const headers = Object.entries({
+    Host: "a",
+    Connection: "Upgrade",
+    Upgrade: "websocket",
+    "Sec-WebSocket-Key": Buffer.alloc(16).toString("base64"),
+    "Sec-WebSocket-Version": "13",
+    "Sec-WebSocket-Protocol": "mqtt",
+    [name]: value,
+  });
+  socket.write(`GET /mqtt HTTP/1.1\r\n${headers.map((h) => `${h.join(": ")}\r\n`).join("")}\r\n`);
+  expect(String(await once(socket, "data"))).toContain("HTTP/1.1 400");
+  expect(seen.refused).toEqual(["WebSocket: a malformed upgrade"]);
+});
