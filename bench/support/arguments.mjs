@@ -1,7 +1,7 @@
 // What benches do alike with their arguments: reading them, a folder to work in, names to choose by,
 // and the answer to what cannot be meant.
 
-import { mkdirSync, mkdtempSync, readFileSync, rmdirSync, rmSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmdirSync, rmSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { nodeDisk } from "../../dist/base/index.js";
@@ -29,10 +29,18 @@ export function readArguments(url, options) {
   }
   for (const [name, text] of Object.entries(values)) checkNumbers(name, text, options[name]);
   if (!/^[\w.-]+$/.test(values.save ?? "none")) refuse("--save takes a name, without a folder");
+  if (values.smoke && values.save !== undefined && isKept(values.save)) {
+    refuse(`--smoke replaces no results: give --save another name than ${values.save}`);
+  }
   if (values.dir !== undefined) {
     orRefuse("give another --dir", () => makeDir(values.dir));
   }
   return values;
+}
+
+function isKept(name) {
+  const files = readdirSync(new URL("../results", import.meta.url));
+  return files.some((file) => file.startsWith(`${name}.`));
 }
 
 /** The folders that were not there go again if the bench is refused, as far as they are empty. */

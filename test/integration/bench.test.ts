@@ -190,6 +190,8 @@ test.each([
   ["broker --count 1,2", "--count"],
   ["memory --sessions 1,,2", "--sessions"],
   ["cluster --save no/where", "--save"],
+  ["peers --smoke --save peers", "--smoke"],
+  ["scale --smoke --save scale", "--smoke"],
   ["store --dir package.json", "--dir"],
   ["operator --dir package.json", "--dir"],
   ["pauses --broker old=no/where.js", "no/where.js"],
