@@ -1,7 +1,15 @@
 // `flagstone export`: stored messages of a filter as a file of one JSON object a line. The node writes
 // them as a task, which can be paused and survives a restart; when it is done they are fetched.
 
-import { closeSync, existsSync, fsyncSync, openSync, rmSync, writeFileSync } from "node:fs";
+import {
+  closeSync,
+  existsSync,
+  fsyncSync,
+  openSync,
+  renameSync,
+  rmSync,
+  writeFileSync,
+} from "node:fs";
 import { downloadExport, type Task } from "../../admin/client.ts";
 import { toError } from "../../base/errors.ts";
 import { type AskInput, argument, askCommand, timeUsOf } from "../admin/ask.ts";
@@ -44,10 +52,9 @@ export const exportCommand: Command = askCommand({
     }
     if (out === undefined) throw cliErrors.usage({ reason: "--out is missing" });
     // Before the work is begun that would be in vain.
-    if (existsSync(out))
-      throw cliErrors.unwritableFile({ path: out, reason: "it is there already" });
-    closeSync(createFile(out));
-    rmSync(out);
+    checkFree(out);
+    closeSync(createPart(out));
+    rmSync(partOf(out));
     const begun =
       known === undefined
         ? await admin.startTask({ body: bodyOf(input) })
@@ -106,9 +113,18 @@ function bodyOf(input: AskInput) {
   };
 }
 
+function checkFree(path: string): void {
+  if (existsSync(path)) throw cliErrors.unwritableFile({ path, reason: "it is there already" });
+}
+
+/** Its name until it is whole. What a kill has left stands in the way of no later try. */
+function partOf(path: string): string {
+  return `${path}.${process.pid}.partial`;
+}
+
 /** Messages may be private: the file is its owner's alone. */
-function createFile(path: string): number {
-  return writing(path, () => openSync(path, "wx", 0o600));
+function createPart(path: string): number {
+  return writing(path, () => openSync(partOf(path), "wx", 0o600));
 }
 
 /** @throws CLI_FILE_UNWRITABLE. */
@@ -122,8 +138,8 @@ function writing<T>(path: string, call: () => T): T {
 
 /** Durable when it resolves: the node's copy goes next. A part of an export is no export. */
 async function fetchTo(path: string, { id }: Task, input: AskInput): Promise<number> {
-  const file = createFile(path);
-  const remove = (): void => rmSync(path, { force: true });
+  const file = createPart(path);
+  const remove = (): void => rmSync(partOf(path), { force: true });
   using _signals = beforeSignalEnds(input.io, remove);
   let sizeBytes = 0;
   try {
@@ -133,6 +149,9 @@ async function fetchTo(path: string, { id }: Task, input: AskInput): Promise<num
       sizeBytes += chunk.length;
     }
     writing(path, () => fsyncSync(file));
+    // Not by a link, which would refuse by itself: some file systems have none.
+    checkFree(path);
+    writing(path, () => renameSync(partOf(path), path));
   } catch (error) {
     remove();
     input.io.error(`the export was not fetched: \`export --task ${id} --out FILE\` tries again\n`);

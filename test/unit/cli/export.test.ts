@@ -1,4 +1,4 @@
-import fs, { existsSync } from "node:fs";
+import fs, { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { syncBuiltinESMExports } from "node:module";
 import { expect, onTestFinished, test, vi } from "vitest";
 import { nodeDisk } from "../../../src/base/index.ts";
@@ -38,9 +38,11 @@ test.each([
     const steps = stubNode(new ReadableStream());
     const path = `${folder}/part`;
     const { io } = run(exportCommand, ["--task", "e", "--out", path]);
-    await expect.poll(() => steps.includes("fetched") && existsSync(path)).toBe(true);
+    await expect.poll(() => steps).toContain("fetched");
+    // What SIGKILL would leave.
+    expect(readdirSync(folder)).toEqual([`part.${process.pid}.partial`]);
     io.signals.emit(signal);
-    expect([existsSync(path), io.exits]).toEqual([false, [code]]);
+    expect([readdirSync(folder), io.exits]).toEqual([[], [code]]);
   }),
 );
 
@@ -81,6 +83,16 @@ test.each(["writeFileSync", "fsyncSync"] as const)(
       expect(await exit).toBe(1);
       expect(io.stderr()).toContain(`cannot write "${path}": ENOSPC`);
       expect(io.stderr()).toContain("export --task e --out FILE");
-      expect([existsSync(path), steps]).toEqual([false, ["fetched"]]);
+      expect([readdirSync(folder), steps]).toEqual([[], ["fetched"]]);
     }),
 );
+
+test("a file that has taken the name during the download is not replaced", () =>
+  withTemporaryFolder(async (folder) => {
+    const steps = stubNode("{}\n");
+    const path = `${folder}/all`;
+    stubFs("fsyncSync", () => writeFileSync(path, "another"));
+    expect(await run(exportCommand, ["--task", "e", "--out", path]).exit).toBe(1);
+    expect([readdirSync(folder), steps]).toEqual([["all"], ["fetched"]]);
+    expect(readFileSync(path, "utf8")).toBe("another");
+  }));
