@@ -25,7 +25,6 @@ import { BacklogTrim, type Return } from "./backlog-trim.ts";
 import { hasRoomForRetained, sourceOfRetained } from "./bodies.ts";
 import type { SessionContext } from "./context.ts";
 import {
-  bringsAll,
   type Choice,
   chooseDelivery,
   chooseRetained,
@@ -386,7 +385,7 @@ export class Dispatch implements SubscriberPort<Subscription> {
       // What is owed lies in the store, also at QoS 0: to wait costs nothing.
       if (choice.owed || outbound.blocked) return false;
       dropQos0(this.#context, link);
-    } else jobs.noteLive(ttv, { shard, timeUs, bringsNext: matches.some(bringsAll) });
+    } else jobs.noteLive(ttv, { shard, timeUs, matches });
     // No Local may have left only QoS 0 of it.
     if (!choice.owed) this.#pass(matches);
     this.#taken(choice);

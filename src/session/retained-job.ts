@@ -57,8 +57,11 @@ export type Job = {
   isCareful: boolean;
   /** Where the shards of messages stood at the SUBSCRIBE, or when the session was resumed. */
   tail: Positions;
-  /** Topics of which a message with RETAIN was sent live, and how it stands to the retained one. */
-  readonly sentLive: Map<string, "newer" | "unknown">;
+  /**
+   * Topics of which a message with RETAIN was sent live, and how it stands to the retained one.
+   * `foreign`: unknown, and brought only by other filters.
+   */
+  readonly sentLive: Map<string, "newer" | "unknown" | "foreign">;
   /** Once those are too many: the ones that were sent live since this page was asked for. */
   overtaken: Set<string> | "many" | undefined;
   /** Stands in for `start` then, where none is given: in memory, at a node by itself. */
@@ -80,7 +83,9 @@ export function comesLive(
   // and stored after a message that it brought.
   const isNewer = message.timeUs > (job.start.get(shard) ?? neverUs);
   const isSure = message.qos > 0 && subscription.qos > 0;
-  return isSure && (isNewer || sentLive === "unknown");
+  // A client that goes by identifiers has not had it for this subscription.
+  const isBrought = sentLive === "foreign" ? subscription.identifier === 0 : sentLive === "unknown";
+  return isSure && (isNewer || isBrought);
 }
 
 /**

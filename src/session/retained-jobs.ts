@@ -16,7 +16,7 @@ import type { Subscription } from "./api.ts";
 import { type BarrierParts, reachLogs, reachStates, stateTail } from "./barriers.ts";
 import { pacedBytesOf } from "./bodies.ts";
 import type { SessionContext } from "./context.ts";
-import { type Choice, chooseRetained, isExpired } from "./core/choose.ts";
+import { bringsAll, type Choice, chooseRetained, isExpired } from "./core/choose.ts";
 import { type JobRecord, neverUs, type RetainedRef } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
 import { ownPageBytesMax } from "./held-pages.ts";
@@ -49,8 +49,8 @@ export interface JobHost {
 }
 
 export type LivePlace = Pick<TtvRef, "shard" | "timeUs"> & {
-  /** What brought it brings the newer ones of its topic too, where they are stored. */
-  readonly bringsNext: boolean;
+  /** What brought it. */
+  readonly matches: readonly Subscription[];
 };
 
 export type CollectedJobs = ReadonlyArray<{
@@ -84,7 +84,7 @@ export class RetainedJobs {
   #inTurn: Job | undefined;
   /** False: no job is active, and a request of many filters does not go through all for each. */
   #mayHaveActive = false;
-  /** False: no job has noted a topic as "unknown". */
+  /** False: no job has noted a topic as other than "newer". */
   #mayHaveUnknown = false;
   /** Of topics that were sent live, in all jobs. */
   #noteCount = 0;
@@ -247,7 +247,7 @@ export class RetainedJobs {
     this.#mayHaveUnknown = false;
     for (const { sentLive } of this.#jobs.values()) {
       for (const [topic, how] of sentLive) {
-        if (how === "unknown" && sentLive.delete(topic)) this.#noteCount--;
+        if (how !== "newer" && sentLive.delete(topic)) this.#noteCount--;
       }
     }
   }
@@ -287,7 +287,7 @@ export class RetainedJobs {
     const { settings, counters } = this.#context;
     const isKnown = sentLive.has(topic);
     const isNewer = place === undefined || place.timeUs > (tail.get(place.shard) ?? neverUs);
-    if (!isNewer && (isKnown || !place.bringsNext)) return;
+    if (!isNewer && (sentLive.get(topic) === "newer" || !place.matches.some(bringsAll))) return;
     // Fewer of long ones: clients would choose how much memory.
     const countMax = settings.liveTopicsMax * Math.min(1, usualTopicLength / topic.length);
     // A job leaves as much room as it takes: those that come later need some for their beginning.
@@ -299,7 +299,8 @@ export class RetainedJobs {
     }
     if (!isKnown) this.#noteCount++;
     this.#mayHaveUnknown ||= !isNewer;
-    sentLive.set(topic, isNewer ? "newer" : "unknown");
+    const isOwn = place?.matches.some(({ filter }) => filter === job.filter);
+    sentLive.set(topic, isNewer ? "newer" : isOwn ? "unknown" : "foreign");
   }
 
   /** Sends at most one message. False: nothing could be sent now. */

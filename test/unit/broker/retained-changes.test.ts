@@ -80,3 +80,24 @@ test.each(["a reconnect", "a crash"])(
     expect(got(s).sort()).toEqual(["a/1 x 1", "a/1 x 2", "a/2 y 1", "a/2 y 2"]);
   },
 );
+
+test.each([
+  ["under its identifier", { subscriptionIdentifiers: [2] }, ["a/1 v 1", "a/1 v 2"]],
+  ["once, if it has none", {}, ["a/1 v 1"]],
+])("a new filter gets a value that the backlog has for another %s", async (_, properties, all) => {
+  const world = await BrokerWorld.start();
+  const s = await world.connect("s", { properties: { sessionExpiryS: 60, receiveMaximum: 1 } });
+  s.say(subscribing(["a/#"], {}, 1, { subscriptionIdentifiers: [1] }));
+  await world.advance();
+  await retain(world, [
+    ["a/0", "first"],
+    ["a/1", "v"],
+  ]);
+  // Its retained messages come first, so that the backlog is ahead of the next filter's.
+  s.say(subscribing(["+/0"], {}, 2), subscribing(["+/1"], {}, 3, properties));
+  await world.advance(200);
+  s.autoAck = true;
+  s.ack("puback", 1);
+  await world.advance(1000);
+  expect(got(s).filter((line) => line.startsWith("a/1"))).toEqual(all);
+});
