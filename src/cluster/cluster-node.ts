@@ -58,7 +58,7 @@ import { clusterErrors } from "./errors.ts";
 import { Forwarder } from "./forwarder.ts";
 import { expectedOf, type Founding, identityOf, raftDirOf } from "./founding.ts";
 import { Guests } from "./guests.ts";
-import { checkEmpty, isMemberDir } from "./joining.ts";
+import { checkEmpty, hasJoinedAgain, isMemberDir } from "./joining.ts";
 import { MemberChannel, type NodeChannel } from "./node-channel.ts";
 import { RaftLogs } from "./raft-logs.ts";
 import type { CopySettings } from "./remote-copy.ts";
@@ -363,9 +363,11 @@ async function beMember(
   components: ClusterNodeComponents,
 ): Promise<Membership> {
   const { disk, clock, random, logger, stop } = components;
-  const { dir, founding, name } = settings;
+  const { dir, founding: list, name } = settings;
   const raftDir = raftDirOf(dir);
   const isMember = await isMemberDir(disk, dir);
+  const isBack = isMember && list !== undefined && (await hasJoinedAgain(disk, settings, list));
+  const founding = isBack ? undefined : list;
   if (!isMember && founding === undefined) throw clusterErrors.notMember({ dir });
   if (!isMember) await checkEmpty(disk, dir);
   const identity =

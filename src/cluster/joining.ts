@@ -16,7 +16,7 @@ import {
 } from "../raft/index.ts";
 import type { Roster } from "./core/roster.ts";
 import { clusterErrors } from "./errors.ts";
-import { raftDirOf } from "./founding.ts";
+import { clusterIdOf, type Founding, raftDirOf } from "./founding.ts";
 
 /**
  * The identity with which the directory asks to join.
@@ -49,6 +49,22 @@ export async function checkEmpty(disk: Disk, dir: string): Promise<void> {
 export async function isMemberDir(disk: Disk, dir: string): Promise<boolean> {
   const raftDir = raftDirOf(dir);
   return (await disk.exists(raftDir)) && (await MemberTable.open(disk, raftDir)).isFormed;
+}
+
+/**
+ * Whether it joined under the name of a first member that had left: the list is not of its making.
+ * REQUIRES: `isMemberDir`.
+ */
+export async function hasJoinedAgain(
+  disk: Disk,
+  { dir, name }: { readonly dir: string; readonly name: string },
+  founding: Founding,
+): Promise<boolean> {
+  const { clusterId, diskId } = await readIdentity(disk, raftDirOf(dir));
+  const members = (await MemberTable.open(disk, raftDirOf(dir))).all();
+  const own = members.find((member) => member.diskId === diskId);
+  const isLater = own?.name === name && own.node > founding.members.length;
+  return isLater && clusterId === clusterIdOf(founding);
 }
 
 /**
