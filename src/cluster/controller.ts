@@ -11,6 +11,7 @@ import type { GroupStatus, NodeId, RaftHost } from "../raft/index.ts";
 import type { Board } from "./board.ts";
 import { isHeldBack, isUnderWay } from "./core/moves.ts";
 import {
+  isFilling,
   isKnown,
   isRidOf,
   isSettled,
@@ -258,12 +259,17 @@ export class Controller {
 
   /** Whether a node that is evacuated still needs this group. */
   #isKept(group: number, node: NodeId): boolean {
-    const { isLog } = this.#parts;
+    const { isLog, board, roster } = this.#parts;
     if (!this.#isEvacuating(node)) return false;
     // It reads the roster for each step of a shard that it leads.
     if (group === rosterGroup) return !this.#isOutOf(node, (shard) => shard !== rosterGroup);
     // It does not start without the maps.
-    return !isLog(group) && !this.#isOutOf(node, isLog);
+    if (!isLog(group)) return !this.#isOutOf(node, isLog);
+    // Never spread, it clears nothing: a shard that went ahead would keep its log of all others.
+    if (board.isInUse || !board.viewOf(group)?.configuration.voters.includes(node)) return false;
+    const { placements } = roster.roster;
+    const shards = board.views().filter((view) => view.group !== rosterGroup);
+    return shards.some((view) => isFilling(view, placements.get(view.group) ?? []));
   }
 
   /** For certain: nothing is known of a shard that is not open here yet, nor told of. */

@@ -14,7 +14,7 @@ export {
 } from "./core/forward-queue.ts";
 export { defaultKeepSettings, type KeepSettings } from "./core/kept-log.ts";
 export { isUnderWay, opposite } from "./core/moves.ts";
-export { isSettled } from "./core/placement.ts";
+export { isFilling, isSettled } from "./core/placement.ts";
 export * from "./core/roster.ts";
 export type { NodeKind } from "./core/roster-codec.ts";
 export { releaseVersions, type Versions, versionOf } from "./core/versions.ts";

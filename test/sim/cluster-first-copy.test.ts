@@ -82,8 +82,14 @@ test("a drop at a node that waits for its copy names the node to ask", async () 
 });
 
 test("nobody is forgotten by word of a node that was taken out of a shard", async () => {
-  const { three, e } = await growing("taken out");
+  const { three, e, shard, release } = await growing("taken out");
   const { a, clock } = three;
+  release();
+  await clock.advance(20_000);
+  // It stays in the maps as long as a shard of messages has it.
+  for (const each of three.machines) {
+    vi.spyOn(nodeOf(each).host.group(shard!)!, "changeMembership").mockResolvedValue();
+  }
   await clock.complete(portOf(a, clock).steer("evacuate", 1));
   await clock.advance(20_000);
   e.end("kill");

@@ -1,8 +1,8 @@
 // Sites of a simulated cluster are let go by an operator, and not below a majority
 // (docs/decisions/092-roster.md).
 
-import { expect, test } from "vitest";
-import type { ClusterMachine } from "../support/cluster-machine.ts";
+import { expect, test, vi } from "vitest";
+import { ClusterMachine } from "../support/cluster-machine.ts";
 import { ClusterThree, nodeOf, portOf } from "../support/cluster-three.ts";
 
 /** Shards need one replica: the roster itself lets all go but the last. */
@@ -187,3 +187,66 @@ test.each(["stay", "cancel"])(
     expect(roster.roster.sites.get(4)?.state).toBe("evacuating");
   },
 );
+
+test("the log of a node that is replaced stays short while the new one waits for a shard", async () => {
+  const three = new ClusterThree("replaced");
+  const { a, b, clock, world } = three;
+  const logBytesMax = 256 * 1024;
+  world.raft = { ...world.raft, logBytesMax };
+  await three.start();
+  const { store, log } = nodeOf(a);
+  await clock.complete(store.operator.createDatabase({ name: "m", shards: 1, topics: ["m"] }));
+  await three.append(b, "t", "first");
+  const slow = store.logShards.at(-1)!;
+  const holds = three.machines.map((each) =>
+    vi.spyOn(nodeOf(each).host.group(slow)!, "changeMembership").mockResolvedValue(),
+  );
+  const d = new ClusterMachine("d", world);
+  await clock.complete(d.join(() => a.node));
+  three.machines.push(d);
+  await three.start();
+  const port = portOf(b, clock);
+  await clock.complete(port.steer("evacuate", 1));
+  await clock.advance(10_000);
+  for (let at = 0; at < 100; at++) {
+    await three.append(b, "m", String(at).padEnd(32 * 1024));
+    await clock.advance(100);
+  }
+  expect(log.pinnedBy()?.bytes ?? 0).toBeLessThan(4 * logBytesMax);
+  expect(port.moves!.get("move-2").report).toMatchObject({ left: [slow] });
+  for (const hold of holds) hold.mockRestore();
+  await three.until(() => nodeOf(b).roster.roster.sites.get(1)?.state === "left");
+});
+
+/** Node 3 has left by an evacuation, and still runs. */
+async function evacuated(seed: string) {
+  const { three, steer } = await started(seed);
+  await steer("evacuate", 3);
+  await three.until(() => nodeOf(three.a).roster.roster.sites.get(3)?.state === "left");
+  return three;
+}
+
+test("a node that has left unawares sends an operator to the others, not to a recovery", async () => {
+  const { c, clock } = await evacuated("unawares");
+  const port = portOf(c, clock);
+  expect(await clock.complete(port.steer("stay", 3)).catch(port.explain)).toMatchObject({
+    code: "CLUSTER_ROSTER_UNREACHED",
+    message: expect.stringContaining("may have left: ask another node"),
+  });
+});
+
+test("a first member that has left joins again with an empty directory and its seeds", async () => {
+  const three = await evacuated("same seeds");
+  const { a, b, c, clock, world } = three;
+  await three.append(a, "t", "before");
+  c.end("kill");
+  const again = new ClusterMachine("c", world);
+  await clock.complete(again.join(() => a.node));
+  three.machines = [a, b, again];
+  await three.start();
+  expect(await three.values(again)).toEqual(["before"]);
+  // As the directory of another member it is still refused.
+  again.end("kill");
+  again.configured.name = "b";
+  await expect(three.start()).rejects.toMatchObject({ code: "RAFT_IDENTITY_FOREIGN" });
+});

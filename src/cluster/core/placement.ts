@@ -74,6 +74,13 @@ export function isSettled(standing: Standing, wanted: readonly NodeId[]): boolea
   return isFinal(standing) && learners.length === 0 && voters.join() === wanted.join();
 }
 
+/** One that is wanted has no vote yet, and no learner that is not wanted stands in its way. */
+export function isFilling({ configuration }: Standing, wanted: readonly NodeId[]): boolean {
+  const { voters, learners } = configuration;
+  const isOpen = learners.every((node) => wanted.includes(node));
+  return isOpen && wanted.some((node) => !voters.includes(node));
+}
+
 /** Not before a new replica has its first copy: until then it names no member, of however many. */
 export function isKnown(standing: Standing | undefined): boolean {
   return standing !== undefined && standing.configuration.voters.length > 0;

@@ -9,6 +9,7 @@ import {
   checkShrinking,
   checkStaying,
   clusterErrors,
+  isFilling,
   isSettled,
   isUnderWay,
   type Move,
@@ -61,7 +62,7 @@ function idOf({ number }: Move): string {
 
 function taskOf(move: Move, member: Member, nowMs: number): Task {
   const { cause, node, state, shards, bytesPerSecondMax } = move;
-  const left = isUnderWay(move) ? shards.filter((shard) => !stands(shard, member)) : [];
+  const left = isUnderWay(move) ? leftOf(shards, member) : [];
   const done = state === "cancelled" ? 0 : shards.length - left.length;
   const startedMs = move.startedMs || nowMs;
   const perMs = state === "running" && nowMs > startedMs ? done / (nowMs - startedMs) : 0;
@@ -85,6 +86,16 @@ function taskOf(move: Move, member: Member, nowMs: number): Task {
     etaMs: perMs > 0 ? Math.round(left.length / perMs) : undefined,
     report: { shards: [...shards], left },
   };
+}
+
+/** Never spread, a shard that is filled keeps a node that goes until all are: it counts as done. */
+function leftOf(shards: readonly number[], member: Member): number[] {
+  const { roster, board } = member;
+  const filling = shards.filter((shard) => {
+    const view = board.isInUse ? undefined : board.viewOf(shard);
+    return view !== undefined && isFilling(view, roster.roster.placements.get(shard) ?? []);
+  });
+  return filling.length > 0 ? filling : shards.filter((shard) => !stands(shard, member));
 }
 
 function stands(shard: number, { roster, board }: Member): boolean {
