@@ -131,13 +131,13 @@ export class Claiming {
     const hasWill = request.will !== undefined || stored.will !== undefined;
     const writes: MapWrite[] = [
       { key: keys.ids, value: encodeIds(ids) },
-      ...(stored.closed === undefined ? [] : [deleteKey(keys.due(stored.closed.dueUs))]),
       ...(fire === undefined ? [] : [fire.write]),
-      this.#liveWrite(request, keys),
       ...(hasWill ? [willWrite(request, keys)] : []),
-      // Last: a write that is cut in parts (a huge will) takes effect with what it is guarded by.
+      // Last: a write that is cut in parts (a huge will) is not cut behind what it is guarded by.
       { key: keys.claim, value: encodeClaim(claim) },
       deleteKey(keys.closed),
+      ...(stored.closed === undefined ? [] : [deleteKey(keys.due(stored.closed.dueUs))]),
+      this.#liveWrite(request, keys),
     ];
     const guards = context.store.isShared ? unchangedGuardsOf(stored) : guardsOf(stored);
     const epoch = await this.#claim(request.clientId, { writes, guards });

@@ -261,7 +261,11 @@ export class Closing {
       writes.push(fire.write, deleteKey(keys.will));
     }
     const delayS = dueWill === undefined ? stored.will?.delayS : undefined;
-    const { nextUs } = deadlines(close.closedUs, close.expiryS, delayS);
+    const { expiryS } = close;
+    const { nextUs } = deadlines(close.closedUs, expiryS, delayS);
+    const closedUs = stored.closed?.closedUs ?? timeline.forNextStartUs(close.closedUs);
+    // Before its deadlines, as in a claim: behind what it is guarded by it is not cut.
+    writes.push({ key: keys.closed, value: encodeClosed({ closedUs, expiryS, dueUs: nextUs }) });
     if (stored.closed !== undefined) writes.push(deleteKey(keys.due(stored.closed.dueUs)));
     writes.push(
       { key: keys.due(nextUs), value: encodeDue({ clientId, user, incarnation, ...state }) },
@@ -272,10 +276,6 @@ export class Closing {
       const value = encodeClaim({ ...claim, incarnation, owner: undefined });
       writes.push({ key: keys.claim, value });
     }
-    const { expiryS } = close;
-    const closedUs = stored.closed?.closedUs ?? timeline.forNextStartUs(close.closedUs);
-    // Last, as in a claim: what it is guarded by.
-    writes.push({ key: keys.closed, value: encodeClosed({ closedUs, expiryS, dueUs: nextUs }) });
     await this.#writer(clientId).write(() => ({ writes, guards: guardsOf(stored) }));
     context.table.closed(clientId, state);
     armed(clientId, nextUs);
