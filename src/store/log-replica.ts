@@ -85,8 +85,14 @@ export class LedLog implements LogReplica {
     if (refusal !== undefined) throw refusal;
     if (call.kind === "drop") return this.#log.dropUntil(call.untilUs, call);
     if (call.kind === "rotate") await this.#log.rotate();
-    else await this.#log.endEvidence(call.publisher, call.incarnation);
+    else await this.#endEvidence(call.publisher, call.incarnation);
     return 0;
+  }
+
+  /** Twice: until the first end is applied, its claim lets more ids be taken behind it. */
+  async #endEvidence(publisher: string, incarnation: number): Promise<void> {
+    await this.#log.endEvidence(publisher, incarnation);
+    await this.#log.endEvidence(publisher, incarnation);
   }
 
   prepare(requests: readonly ShardRequest[]): Promise<() => void> | undefined {

@@ -1,9 +1,12 @@
-// What a copy that came to nothing leaves on the disk of the node that was taking it.
+// What a copy that came to nothing leaves on the disk of the node that was taking it, and what a
+// session leaves that has ended.
 
 import { expect, onTestFinished, test, vi } from "vitest";
 import { RemoteCopy } from "../../src/cluster/remote-copy.ts";
 import { storeErrors } from "../../src/store/errors.ts";
 import { ClusterThree, nodeOf } from "../support/cluster-three.ts";
+import { MqttCluster } from "../support/mqtt-cluster.ts";
+import { appendRequest } from "../support/store-calls.ts";
 
 /** The leader has cut its log, the second node has not, and the third one lacks what was written. */
 async function behind(kind: "slab" | "map") {
@@ -58,3 +61,21 @@ test.each(["slab", "map"] as const)(
     expect(await three.values(c)).toEqual(await three.values(b));
   },
 );
+
+test("evidence that is taken while the end of its incarnation is on its way goes too", async () => {
+  const cluster = new MqttCluster("late evidence");
+  onTestFinished(() => cluster.end());
+  await cluster.start();
+  const { clock, machines } = cluster;
+  const [owner, ender] = machines.map(({ parts }) => parts!.store);
+  const claim = { incarnation: 1, ownerEpoch: 1 };
+  await clock.complete(owner!.evidence.open("p", claim));
+  for (const machine of machines) machine.crawl(0, 200);
+  const ending = ender!.evidence.end("p", claim.incarnation);
+  await clock.advance(50);
+  owner!.append(appendRequest("t", "m", { evidence: { ...claim, packetId: 7 } }), () => undefined);
+  await clock.complete(ending);
+  await clock.advance(2_000);
+  await clock.complete(ender!.evidence.open("p", claim));
+  expect(ender!.evidence.list("p", claim)).toEqual([]);
+});
