@@ -259,6 +259,11 @@ export class SessionTimers {
       await closing.settle(stored);
       return;
     }
+    // Damage, or a crash within its close, has left no other row that would bring it to its end.
+    if (stored !== undefined && stored.closed === undefined) {
+      const isOpen = (await shard.get(stored.keys.live)) !== undefined;
+      if (!isOpen) await closing.settle(stored, closing.nowUs());
+    }
     // Damage has taken its claim, and messages are still kept for its filters.
     if (stored === undefined && !isConnected(clientId)) {
       const [filter] = context.table.filtersAt(clientOfDue(key));

@@ -101,3 +101,7 @@ test.each([
 test("a session of which only the row of its deadline is damaged expires", async () => {
   expectNothingLeft(await pastDeadline("due/", garbage));
 });
+
+test("so does one that has lost the row of its end", async () => {
+  expectNothingLeft(await pastDeadline("session/s/closed", undefined));
+});
