@@ -307,13 +307,14 @@ export class MapCopier {
 class ChangedKeys {
   /** What became of each last. */
   readonly keys = new Map<string, Change>();
-  /** Of those that are no small rows. */
+  /** Of those that are no small rows; a long key counts once for each KiB that it takes here. */
   dearCount = 0;
 
   note(key: string, value: Buffer | undefined): void {
-    if ((this.keys.get(key) ?? "small") !== "small") this.dearCount--;
+    const weight = 1 + (key.length >> 10);
+    if ((this.keys.get(key) ?? "small") !== "small") this.dearCount -= weight;
     const change = changeOf(key, value);
-    if (change !== "small") this.dearCount++;
+    if (change !== "small") this.dearCount += weight;
     this.keys.set(key, change);
   }
 }

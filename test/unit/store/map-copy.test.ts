@@ -98,6 +98,25 @@ describe("the copy of many rows", () => {
     },
   );
 
+  test.each([
+    { keyCount: 10, times: 3, group: 1 },
+    { keyCount: 11, times: 1, group: 2 },
+  ])(
+    "remembers a long key as one for each KiB: group $group behind $keyCount of them",
+    async ({ keyCount, times, group }) => {
+      const m = machine(7, { ...small, bytesMax: 1_000_000 });
+      const { store } = await m.boot();
+      for (let n = 0; n < 100; n++) await write(m, store, `k/${n}`, "a".repeat(200));
+      await m.clock.complete(store.checkpoint());
+      for (let n = 0; n < keyCount * times; n++) {
+        await write(m, store, `k/${n % keyCount}`.padEnd(10_000, "."), "b");
+      }
+      await m.clock.complete(store.checkpoint());
+      expect(await copies(m)).toContain(`map.copy-${group}-0`);
+      expect(await copiedTexts(m)).toEqual(await all(m, store));
+    },
+  );
+
   test("cuts much that has changed into parts too", async () => {
     const m = machine(8);
     const { store } = await m.boot();
