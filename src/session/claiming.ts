@@ -38,7 +38,6 @@ export type ClaimingParts = {
   readonly wills: WillFirer;
   readonly lookUp: SessionLookUp;
   readonly detach: DetachDurable;
-  readonly created: () => void;
 };
 
 export type Resumed = {
@@ -66,7 +65,7 @@ export class Claiming {
   }
 
   async create(request: ConnectRequest, link: SessionLink): Promise<DurableSession> {
-    const { context, created, lookUp } = this.#parts;
+    const { context, lookUp } = this.#parts;
     const keys = sessionKeys(request.clientId);
     const claim = this.#claimRecord(request, 0);
     const cursor = context.store.tail();
@@ -84,7 +83,6 @@ export class Claiming {
     // Whole even with a huge will: rows without their claim are taken for damage.
     const epoch = await this.#claim(request.clientId, { writes, guards, isWhole: true });
     reservation.committed(ids);
-    created();
     context.counters.sessionsCreated++;
     const stored: StoredSession = {
       keys,

@@ -18,6 +18,7 @@ import {
   fenceDamaged,
   guarded,
   guardsOf,
+  hasRows,
   readSessionOf,
   removeStoredSession,
   type StoredSession,
@@ -31,7 +32,6 @@ export type ClosingOptions = {
   readonly wills: WillFirer;
   /** A deadline was stored in the state shard of this client. */
   readonly armed: (clientId: string, dueUs: number) => void;
-  readonly removed: () => void;
 };
 
 /** Attempts of a closing write before it is left to the next start, which takes it for a crash. */
@@ -84,7 +84,7 @@ export class Closing {
     stored: StoredSession,
     { fireWill, isUnasked }: { fireWill: boolean; isUnasked: boolean },
   ): Promise<void> {
-    const { context, wills, removed } = this.#options;
+    const { context, wills } = this.#options;
     const { clientId } = stored.claim;
     const fire =
       fireWill && stored.will !== undefined
@@ -103,28 +103,28 @@ export class Closing {
       lastWrites: fire === undefined ? [] : [fire.write],
     });
     context.counters.sessionsRemoved++;
-    removed();
     context.table.removed(clientId);
     await context.groups.resolve(clientId, []);
     if (fire !== undefined) await wills.publish(fire.marked);
   }
 
   /**
-   * Removes what damage has left of a session. `why`: for the log.
+   * Removes what damage has left of a session, if anything. `why`: for the log.
    * @throws STORE_GUARD_FAILED when another node has made it anew since it was read.
    */
   async erase(clientId: string, why: { error: Error } | { reason: string }): Promise<void> {
-    const { context, removed } = this.#options;
+    const { context } = this.#options;
     const writer = this.#writer(clientId);
+    if (context.table.get(clientId) === undefined && !(await hasRows(writer.shard, clientId)))
+      return;
     const guards = context.owner === undefined ? [] : await fenceDamaged(context, writer, clientId);
     if (guards === undefined) return;
     context.counters.recordsCorrupt++;
     context.logger.error("session.discarded_corrupt", { clientId, ...why });
     if (context.owner !== undefined) await context.groups.release?.(clientId);
     const interest = interestOf(context, clientId);
-    const wasCounted = await eraseStoredSession(interest, writer, clientId, guards);
+    await eraseStoredSession(interest, writer, clientId, guards);
     await context.groups.resolve(clientId, []);
-    if (wasCounted) removed();
     context.table.removed(clientId);
   }
 

@@ -6,12 +6,14 @@
 // then on, and on a cluster, all rows are listed (docs/decisions/057-connections.md).
 
 import type { ShardNumber } from "../store/index.ts";
+import type { SessionQuery } from "./api.ts";
 import { ClaimSurvey } from "./claim-survey.ts";
 import type { SessionContext } from "./context.ts";
 import type { DurableSession } from "./durable.ts";
 import { mayBeOwed } from "./inspect/entry.ts";
 import { gentleSlices } from "./inspect/turns.ts";
 import {
+  hasRows,
   readKnownSession,
   readSessionOf,
   readStoredSession,
@@ -20,6 +22,19 @@ import {
 
 /** A session that is read by itself costs as much as so many in a listing of all. */
 const singleReadCost = 4;
+
+/**
+ * The client of a query for nothing but its id, where the store has rows of a session that the table
+ * does not list: damage has taken its row under `live/` or `due/`.
+ */
+export async function findUnlisted(
+  { store, table }: SessionContext,
+  { clientId, ...others }: SessionQuery,
+): Promise<string | undefined> {
+  if (clientId === undefined || Object.keys(others).length > 0) return undefined;
+  if (table.get(clientId)?.clientId === clientId) return undefined;
+  return (await hasRows(store.state(clientId), clientId)) ? clientId : undefined;
+}
 
 export class SessionLookUp {
   readonly #context: SessionContext;

@@ -34,7 +34,7 @@ import { Inspector } from "./inspect/inspector.ts";
 import { readLeftStates } from "./inspect/left-states.ts";
 import { SessionTable } from "./inspect/table.ts";
 import { KeptWills } from "./kept-wills.ts";
-import { duePrefix, livePrefix } from "./keys.ts";
+import { clientOfDue, duePrefix, livePrefix } from "./keys.ts";
 import { LargeSessions } from "./large-sessions.ts";
 import { LeftWills } from "./left-wills.ts";
 import { SessionLookUp } from "./look-up.ts";
@@ -45,7 +45,7 @@ import { createTotals } from "./sending.ts";
 import { createSessionCounters, type SessionCounters, type SessionSettings } from "./settings.ts";
 import { StateWriter } from "./state-writer.ts";
 import { StoredRows } from "./stored-rows.ts";
-import type { StoredSession } from "./stored-session.ts";
+import { readClaimAt, type StoredSession } from "./stored-session.ts";
 import { Timeline } from "./timeline.ts";
 import { SessionTimers } from "./timers.ts";
 import { Turnstile } from "./turnstile.ts";
@@ -111,7 +111,6 @@ export class SessionRegistry implements Sessions {
   readonly #active = new Map<string, Attached>();
   readonly #checkpointers = new Map<MapShard, Checkpointer>();
   readonly #phase: (name: string) => void;
-  #durableCount = 0;
   #closed = false;
 
   constructor(settings: SessionSettings, components: SessionComponents) {
@@ -179,9 +178,6 @@ export class SessionRegistry implements Sessions {
       timeline: this.#timeline,
       wills: this.#wills,
       armed: (clientId, dueUs) => this.#timers.arm(clientId, dueUs),
-      removed: () => {
-        this.#durableCount--;
-      },
     });
     this.#claiming = new Claiming({
       context: this.#context,
@@ -189,9 +185,6 @@ export class SessionRegistry implements Sessions {
       wills: this.#wills,
       lookUp: this.#lookUp,
       detach: this.#detachDurable,
-      created: () => {
-        this.#durableCount++;
-      },
     });
     const inspector = new Inspector({
       context: this.#context,
@@ -261,16 +254,21 @@ export class SessionRegistry implements Sessions {
 
   /** Every durable session has exactly one key under one of the two. */
   async #loadDurable(shard: MapShard): Promise<void> {
-    await shard.scan(livePrefix, (_, value) => {
-      this.#durableCount++;
+    const damaged: string[] = [];
+    await shard.scan(livePrefix, (key, value) => {
       const record = this.#readable(() => decodeLive(value));
-      if (record !== undefined) this.#table.load(record.clientId, record.user, undefined);
+      if (record === undefined) damaged.push(key.slice(livePrefix.length));
+      else this.#table.load(record.clientId, record.user, undefined);
     });
-    await shard.scan(duePrefix, (_, value) => {
-      this.#durableCount++;
+    await shard.scan(duePrefix, (key, value) => {
       const record = this.#readable(() => decodeDue(value));
-      if (record !== undefined) this.#table.load(record.clientId, record.user, record);
+      if (record === undefined) damaged.push(clientOfDue(key));
+      else this.#table.load(record.clientId, record.user, record);
     });
+    for (const level of damaged) {
+      const claim = await readClaimAt(shard, level);
+      if (claim !== undefined) this.#table.load(claim.clientId, claim.user, undefined);
+    }
   }
 
   /** Damage is told by whoever needs the record. */
@@ -301,8 +299,7 @@ export class SessionRegistry implements Sessions {
   }
 
   counts(): { readonly durable: number; readonly connected: number } {
-    const durable = this.#across === undefined ? this.#durableCount : this.#table.size;
-    return { durable, connected: this.#active.size };
+    return { durable: this.#table.size, connected: this.#active.size };
   }
 
   listMaybeOwed(shards: readonly number[]): Promise<string[] | undefined> {

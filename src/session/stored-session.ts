@@ -54,6 +54,7 @@ import {
   type SessionKeys,
   sendNumberOfKey,
   sessionKeys,
+  sessionPrefix,
 } from "./keys.ts";
 import { eachEntry, listAll, type SessionListings } from "./listing.ts";
 import type { CollectedJobs } from "./retained-jobs.ts";
@@ -120,6 +121,28 @@ export async function readStoredSession(
     if (saidUs <= knownUs) return stored;
     knownUs = saidUs;
   }
+}
+
+/** It says all that a damaged row under `live/` has said. Undefined: damage has taken it too. */
+export async function readClaimAt(
+  shard: MapShard,
+  level: string,
+): Promise<ClaimRecord | undefined> {
+  try {
+    const entry = await shard.get(`${sessionPrefix}${level}/claim`);
+    return entry && decodeClaim(entry.value);
+  } catch (error) {
+    // Told by whoever needs the session.
+    if (!isCodedError(error) || error.kind !== "corrupt") throw error;
+    return undefined;
+  }
+}
+
+/** Of its own or of subscriptions, whether they can be read or not. */
+export async function hasRows(shard: MapShard, clientId: string): Promise<boolean> {
+  const { prefix, subPrefix } = sessionKeys(clientId);
+  const pages = [prefix, subPrefix].map((each) => shard.list(each, { countMax: 1 }));
+  return (await Promise.all(pages)).flat().length > 0;
 }
 
 /** Its own, and those of its subscriptions. */
@@ -289,8 +312,9 @@ export async function fenceDamaged(
   const key = keys.claim;
   const claim = await writer.shard.get(key);
   if (claim === undefined) {
-    const left = await writer.shard.list(keys.prefix, { countMax: 1 });
-    const isLeft = left.length > 0 || (await countingKeys(writer.shard, clientId)).length > 0;
+    const { shard } = writer;
+    const isLeft =
+      (await hasRows(shard, clientId)) || (await countingKeys(shard, clientId)).length > 0;
     return isLeft ? [{ key, timeUs: undefined }] : undefined;
   }
   // Once more: the damage that was met may have been under an earlier claim.
@@ -305,14 +329,13 @@ export async function fenceDamaged(
 /**
  * Removes a session whose records cannot be read, key by key; what its subscriptions say is taken as
  * far as it can be read. QoS 2 evidence of the lost incarnation stays behind, unused.
- * Resolves with whether it had a row under `live/` or `due/`, by which sessions are counted.
  */
 export async function eraseStoredSession(
   interest: Interest,
   writer: StateWriter,
   clientId: string,
   guards: readonly MapGuard[],
-): Promise<boolean> {
+): Promise<void> {
   const { shard } = writer;
   const keys = sessionKeys(clientId);
   const subEntries = await listAll(shard, keys.subPrefix);
@@ -329,7 +352,6 @@ export async function eraseStoredSession(
     const filter = readableFilter(entry.value);
     if (filter !== undefined) interest.leave(filter);
   }
-  return counting.length > 0;
 }
 
 function deletesInParts(keys: readonly string[]): MapWrite[][] {

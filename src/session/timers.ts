@@ -27,7 +27,7 @@ import type { LeftWills } from "./left-wills.ts";
 import { eachEntry } from "./listing.ts";
 import type { SessionLookUp } from "./look-up.ts";
 import { RetainedSweep } from "./retained-sweep.ts";
-import { deleteKey, readStoredSession } from "./stored-session.ts";
+import { deleteKey, readClaimAt, readStoredSession } from "./stored-session.ts";
 import type { Timeline } from "./timeline.ts";
 import type { Turnstile } from "./turnstile.ts";
 import type { WillFirer } from "./wills.ts";
@@ -301,7 +301,8 @@ export class SessionTimers {
     const lanes = new Lanes(this.#options.context.settings.timerJobsMax);
     let failure: unknown;
     await eachEntry(shard, livePrefix, async (entry) => {
-      const record = this.#readLive(entry);
+      const record =
+        this.#readLive(entry) ?? (await readClaimAt(shard, entry.key.slice(livePrefix.length)));
       const lostUs = record === undefined || this.#stopped ? undefined : lostSince(record);
       if (record === undefined || lostUs === undefined) return;
       const lost = { clientId: record.clientId, liveUs: entry.timeUs };

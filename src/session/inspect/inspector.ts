@@ -37,6 +37,7 @@ import { interestOf } from "../groups/interest.ts";
 import { sessionKeys } from "../keys.ts";
 import { Lanes } from "../lanes.ts";
 import { listAll } from "../listing.ts";
+import { findUnlisted } from "../look-up.ts";
 import type { BuiltWrites } from "../state-writer.ts";
 import {
   closedStateOf,
@@ -50,7 +51,7 @@ import {
 import type { Turnstile } from "../turnstile.ts";
 import { type Backlog, backlogPage, countBacklog, readWith } from "./backlog.ts";
 import { hasBacklog, isBacklogCertain, isMatch, type TableEntry, waitingBehind } from "./entry.ts";
-import { learnStates } from "./left-states.ts";
+import { asksState, learnStates } from "./left-states.ts";
 import { checkedCount } from "./page.ts";
 import type { SessionTable } from "./table.ts";
 import { gentleSlices, searchSlices } from "./turns.ts";
@@ -246,7 +247,12 @@ export class Inspector implements SessionInspector {
     if (failure !== undefined) throw failure;
   }
 
-  end(query: SessionQuery, request: ChangeRequest): Promise<SessionsChanged> {
+  async end(query: SessionQuery, request: ChangeRequest): Promise<SessionsChanged> {
+    const unlisted = await findUnlisted(this.#parts.context, query);
+    if (unlisted !== undefined) {
+      if (!request.dryRun) await this.#retried(unlisted, () => this.#endOne(unlisted));
+      return { clientIds: [unlisted], spared: [], next: undefined };
+    }
     const isSure = (entry: TableEntry, backlog: boolean): Promise<boolean> => {
       const peek = () => this.peek(entry.clientId, { countMax: 1 });
       return isBacklogCertain(entry, backlog, { nowUs: this.#parts.context.clock.wallUs(), peek });
@@ -523,13 +529,11 @@ export class Inspector implements SessionInspector {
 
   /** What damage has left goes as by a clean start. */
   async #endStored(clientId: string, hasCome: () => boolean): Promise<CameBack | undefined> {
-    const { closing, table } = this.#parts;
+    const { closing } = this.#parts;
     const stored = await this.#unlessDamaged(clientId, this.#read(clientId));
     if (hasCome()) return cameBack;
     if (stored !== undefined) await closing.end(stored);
-    else if (table.get(clientId) !== undefined) {
-      await closing.erase(clientId, { reason: "an operator has ended it" });
-    }
+    else await closing.erase(clientId, { reason: "an operator has ended it" });
     return undefined;
   }
 
@@ -592,8 +596,4 @@ export class Inspector implements SessionInspector {
     const { context } = this.#parts;
     return context.checkpointer(context.store.state(clientId)).writer.write(build);
   }
-}
-
-function asksState({ backlog, dropped }: SessionQuery): boolean {
-  return backlog !== undefined || dropped !== undefined;
 }

@@ -13,6 +13,7 @@ import {
   mapPageBytesMax,
   type Store,
 } from "../../store/index.ts";
+import type { SessionQuery } from "../api.ts";
 import type { SessionContext } from "../context.ts";
 import { countInFlight } from "../core/in-flight-rows.ts";
 import { decodeCursor } from "../core/records.ts";
@@ -31,6 +32,11 @@ const laneSessionsMin = 64;
 const pageLanesMax = 8;
 /** Sessions that are read by themselves at the same time. */
 const singleLanesMax = 16;
+
+/** A query for which states have to be learned first. */
+export function asksState({ backlog, dropped }: SessionQuery): boolean {
+  return backlog !== undefined || dropped !== undefined;
+}
 
 /** Reads what only the store knows: of a session at another node each time, else once. */
 export async function learnStates(

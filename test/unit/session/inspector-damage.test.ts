@@ -1,8 +1,9 @@
-// What an operator can do about a session whose records are damaged. It never expires, and what waits
-// for it is kept.
+// What an operator can do about a session whose records are damaged. It may never expire, and what
+// waits for it is kept.
 
-import { expect, test } from "vitest";
+import { describe, expect, test } from "vitest";
 import { sessionHandlers } from "../../../src/admin/handlers/sessions.ts";
+import type { SessionQuery } from "../../../src/session/index.ts";
 import { World } from "../../support/session-world.ts";
 
 const garbage = Buffer.from([1, 255, 255]);
@@ -104,4 +105,63 @@ test("a session of which only the row of its deadline is damaged expires", async
 
 test("so does one that has lost the row of its end", async () => {
   expectNothingLeft(await pastDeadline("session/s/closed", undefined));
+});
+
+type Rows = Record<string, Buffer | undefined>;
+
+/** `s` was away, or else connected, when damage met the rows with these prefixes; then a crash. */
+async function unlisted(rows: Rows, filters: string[]) {
+  const world = await World.start();
+  const s = await world.client("s").connect({ expiryS: 60 });
+  for (const filter of filters) await s.subscribe(filter);
+  if ("due/" in rows) await s.drop();
+  await world.advance(100);
+  const shard = world.store.state("s");
+  for (const [prefix, value] of Object.entries(rows)) {
+    const keys = shard.keys().filter((key) => key.startsWith(prefix));
+    for (const key of keys) shard.write([{ key, value }], [], () => undefined);
+  }
+  await world.advance(100);
+  await world.crash();
+  return world;
+}
+
+describe.each([[["t"]], [[]]])("a session with the filters %j", (filters) => {
+  describe.each<[string, Rows]>([
+    ["due/ is gone", { "due/": undefined }],
+    ["due/ is damaged", { "due/": garbage }],
+    ["live/ is gone", { "live/": undefined }],
+    ["live/ is damaged", { "live/": garbage }],
+    ["live/ and claim are gone", { "live/": undefined, "session/s/claim": undefined }],
+    ["live/ and claim are damaged", { "live/": garbage, "session/s/claim": garbage }],
+  ])("whose %s", (_, rows) => {
+    test("is ended by its client id", async () => {
+      const world = await unlisted(rows, filters);
+      const end = async (query: SessionQuery, dryRun = false) => {
+        const ending = world.sessions.inspector.end(query, { countMax: 1, dryRun });
+        return (await world.clock.complete(ending)).clientIds;
+      };
+      expect(await end({ clientId: "s", state: "connected" })).toEqual([]);
+      expect(await end({ clientId: "s" }, true)).toEqual(["s"]);
+      expect(await end({ clientId: "s" })).toEqual(["s"]);
+      expectNothingLeft(world);
+      expect(await end({ clientId: "s" })).toEqual([]);
+    });
+
+    test("counts once behind a clean start, and not behind its end", async () => {
+      const world = await unlisted(rows, filters);
+      await world.client("s").connect({ clean: true });
+      expect(world.sessions.counts().durable).toBe(1);
+      await world.client("s").connect({ clean: true, expiryS: 0 });
+      expect(world.sessions.counts().durable).toBe(0);
+    });
+  });
+
+  test.each(["live/", "due/"])("whose %s alone is damaged is listed, and expires", async (row) => {
+    const world = await unlisted({ [row]: garbage }, filters);
+    const page = await world.clock.complete(world.sessions.inspector.list({}, { countMax: 9 }));
+    expect([page.sessions.length, world.sessions.counts().durable]).toEqual([1, 1]);
+    await world.advance(120_000);
+    expectNothingLeft(world);
+  });
 });

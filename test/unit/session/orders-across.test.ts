@@ -45,6 +45,35 @@ describe("a damaged session", () => {
     expect(world.keys()).toEqual([]);
   });
 
+  test.each([
+    ["live/ is damaged", /^live/, garbage],
+    ["live/ is gone", /^live/, undefined],
+    ["filter is all that is left", /^(live|session)/, undefined],
+  ])("whose %s is ended by its client id behind a restart", async (_, rows, value) => {
+    const { clock, world, damage } = await start();
+    for (const node of world.nodes) node.kill();
+    for (const key of world.keys()) if (rows.test(key)) await damage(key, value);
+    for (const node of world.nodes) await node.boot();
+    const ending = world.node(2).sessions.inspector.end({ clientId: "s" }, all);
+    expect((await clock.complete(ending)).clientIds).toEqual(["s"]);
+    await clock.advance(100);
+    expect(world.keys()).toEqual([]);
+    expect(world.nodes.map(({ sessions }) => sessions.counts().durable)).toEqual([0, 0, 0]);
+  });
+
+  test("whose live/ is damaged gets its deadline when its node is dead, and no sooner", async () => {
+    const { clock, world, s, damage } = await start();
+    world.leader = 2;
+    await damage("live/s", garbage);
+    await clock.advance(120_000);
+    expect([s.connected, world.keys().includes("live/s")]).toEqual([true, true]);
+    world.node(1).kill();
+    await clock.advance(120_000);
+    expect(world.keys().filter((key) => /^(live|due)/.test(key))).toEqual([
+      expect.stringMatching(/^due/),
+    ]);
+  });
+
   test("is ended, not spared, by the node that its client is connected to", async () => {
     const { clock, world, s, damage } = await start();
     await damage("sub/s/t", garbage);
