@@ -12,6 +12,7 @@ import {
 } from "node:fs";
 import { downloadExport, type Task } from "../../admin/client.ts";
 import { toError } from "../../base/errors.ts";
+import { systemRandom } from "../../base/index.ts";
 import { type AskInput, argument, askCommand, timeUsOf } from "../admin/ask.ts";
 import { bytes, grouped, missedLine } from "../admin/output.ts";
 import { targetOf } from "../admin/target.ts";
@@ -53,8 +54,9 @@ export const exportCommand: Command = askCommand({
     if (out === undefined) throw cliErrors.usage({ reason: "--out is missing" });
     // Before the work is begun that would be in vain.
     checkFree(out);
-    closeSync(createPart(out));
-    rmSync(partOf(out));
+    const { part, file } = createPart(out);
+    closeSync(file);
+    rmSync(part);
     const begun =
       known === undefined
         ? await admin.startTask({ body: bodyOf(input) })
@@ -117,14 +119,11 @@ function checkFree(path: string): void {
   if (existsSync(path)) throw cliErrors.unwritableFile({ path, reason: "it is there already" });
 }
 
-/** Its name until it is whole. What a kill has left stands in the way of no later try. */
-function partOf(path: string): string {
-  return `${path}.${process.pid}.partial`;
-}
-
-/** Messages may be private: the file is its owner's alone. */
-function createPart(path: string): number {
-  return writing(path, () => openSync(partOf(path), "wx", 0o600));
+/** Messages may be private: the file is its owner's alone. `part`: its name until it is whole. */
+function createPart(path: string): { part: string; file: number } {
+  // Drawn: in a container a later try has the pid of one that was killed.
+  const part = `${path}.${systemRandom.bytes(4).toString("hex")}.partial`;
+  return { part, file: writing(path, () => openSync(part, "wx", 0o600)) };
 }
 
 /** @throws CLI_FILE_UNWRITABLE. */
@@ -138,8 +137,8 @@ function writing<T>(path: string, call: () => T): T {
 
 /** Durable when it resolves: the node's copy goes next. A part of an export is no export. */
 async function fetchTo(path: string, { id }: Task, input: AskInput): Promise<number> {
-  const file = createPart(path);
-  const remove = (): void => rmSync(partOf(path), { force: true });
+  const { part, file } = createPart(path);
+  const remove = (): void => rmSync(part, { force: true });
   using _signals = beforeSignalEnds(input.io, remove);
   let sizeBytes = 0;
   try {
@@ -151,7 +150,7 @@ async function fetchTo(path: string, { id }: Task, input: AskInput): Promise<num
     writing(path, () => fsyncSync(file));
     // Not by a link, which would refuse by itself: some file systems have none.
     checkFree(path);
-    writing(path, () => renameSync(partOf(path), path));
+    writing(path, () => renameSync(part, path));
   } catch (error) {
     remove();
     input.io.error(`the export was not fetched: \`export --task ${id} --out FILE\` tries again\n`);

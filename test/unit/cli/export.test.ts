@@ -40,7 +40,7 @@ test.each([
     const { io } = run(exportCommand, ["--task", "e", "--out", path]);
     await expect.poll(() => steps).toContain("fetched");
     // What SIGKILL would leave.
-    expect(readdirSync(folder)).toEqual([`part.${process.pid}.partial`]);
+    expect(readdirSync(folder)).toEqual([expect.stringMatching(/^part\.\w+\.partial$/)]);
     io.signals.emit(signal);
     expect([readdirSync(folder), io.exits]).toEqual([[], [code]]);
   }),
@@ -95,4 +95,14 @@ test("a file that has taken the name during the download is not replaced", () =>
     expect(await run(exportCommand, ["--task", "e", "--out", path]).exit).toBe(1);
     expect([readdirSync(folder), steps]).toEqual([["all"], ["fetched"]]);
     expect(readFileSync(path, "utf8")).toBe("another");
+  }));
+
+test("what a kill has left is not in the way of a try with the same pid, as in a container", () =>
+  withTemporaryFolder(async (folder) => {
+    const steps = stubNode(new ReadableStream());
+    const argv = ["--task", "e", "--out", `${folder}/all`];
+    run(exportCommand, argv);
+    await expect.poll(() => steps).toContain("fetched");
+    stubNode("{}\n");
+    expect(await run(exportCommand, argv).exit).toBe(0);
   }));
