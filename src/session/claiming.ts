@@ -131,7 +131,7 @@ export class Claiming {
     const hasWill = request.will !== undefined || stored.will !== undefined;
     const writes: MapWrite[] = [
       { key: keys.ids, value: encodeIds(ids) },
-      ...(fire === undefined ? [] : [fire.write]),
+      ...(fire === undefined ? [] : [fire.write, deleteKey(keys.will)]),
       ...(hasWill ? [willWrite(request, keys)] : []),
       // Last: a write that is cut in parts (a huge will) is not cut behind what it is guarded by.
       { key: keys.claim, value: encodeClaim(claim) },

@@ -228,12 +228,12 @@ export class Closing {
     await this.#commitWith(session, () => [
       // First: a huge will cuts the write in parts.
       ...(fire === undefined ? [] : [fire.write]),
+      ...(waits || session.will === undefined ? [] : [deleteKey(keys.will)]),
       {
         key: keys.due(nextUs),
         value: encodeDue({ clientId, user, incarnation, ...session.closedState }),
       },
       deleteKey(keys.live),
-      ...(waits || session.will === undefined ? [] : [deleteKey(keys.will)]),
       // Last: what it is guarded by.
       ...disowned,
       { key: keys.closed, value: encodeClosed({ closedUs, expiryS, dueUs: nextUs }) },
@@ -264,7 +264,6 @@ export class Closing {
     const { expiryS } = close;
     const { nextUs } = deadlines(close.closedUs, expiryS, delayS);
     const closedUs = stored.closed?.closedUs ?? timeline.forNextStartUs(close.closedUs);
-    // Before its deadlines, as in a claim: behind what it is guarded by it is not cut.
     writes.push({ key: keys.closed, value: encodeClosed({ closedUs, expiryS, dueUs: nextUs }) });
     if (stored.closed !== undefined) writes.push(deleteKey(keys.due(stored.closed.dueUs)));
     writes.push(
@@ -276,7 +275,7 @@ export class Closing {
       const value = encodeClaim({ ...claim, incarnation, owner: undefined });
       writes.push({ key: keys.claim, value });
     }
-    await this.#writer(clientId).write(() => ({ writes, guards: guardsOf(stored) }));
+    await this.#writer(clientId).write(() => ({ writes, guards: guardsOf(stored), isWhole: true }));
     context.table.closed(clientId, state);
     armed(clientId, nextUs);
     if (marked !== undefined) await wills.publish(marked);

@@ -4,7 +4,8 @@
 // An operation builds its writes only when its turn has come, so that they hold the latest state. It
 // is guarded by its session's claim; when a guard fails in a shared write, each operation is tried
 // alone, so that a session that lost its claim does not hold up the others. An operation larger than
-// a write is split in order: its writes must be safe to be cut off anywhere before a guarded key.
+// a write is split in order: its writes must be safe to be cut off anywhere before a guarded key,
+// except between a put and a delete that follows it, as where a will becomes its mark.
 
 import type { Clock, CodedError } from "../base/index.ts";
 import { isCodedError, Queue } from "../base/index.ts";
@@ -212,8 +213,9 @@ function splitWrites({ writes, guards }: BuiltWrites): MapWrite[][] {
   for (const write of writes) {
     const size = countedBytes(write);
     const isFull = part.length >= writeRowsMax || (part.length > 0 && bytes + size > writeBytesMax);
+    const isPair = write.value === undefined && part.at(-1)?.value !== undefined;
     // Behind the write of a guarded key another part would fail that guard.
-    if (isFull && !guards.some((guard) => part.some(({ key }) => key === guard.key))) {
+    if (isFull && !isPair && !guards.some((guard) => part.some(({ key }) => key === guard.key))) {
       parts.push(part);
       part = [];
       bytes = 0;

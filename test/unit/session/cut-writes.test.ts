@@ -1,5 +1,5 @@
 // A write with a huge will goes in parts. Wherever a crash cuts it, the session keeps the row by
-// which it expires.
+// which it expires, and its will goes out once.
 
 import { expect, test, vi } from "vitest";
 import { World, will as willOf } from "../../support/session-world.ts";
@@ -25,7 +25,7 @@ test("a session expires behind a crash while it is resumed", async () => {
 });
 
 test("a session expires behind a crash while its delayed will is marked", async () => {
-  // The rows behind the mark fit in the first part, one after the other.
+  // Were it cut, the rows behind the mark would fit in the first part, one after the other.
   for (let sizeBytes = 1_000_000; sizeBytes > 999_400; sizeBytes -= 50) {
     const world = await World.start();
     const will = { ...willOf("w", "x".repeat(sizeBytes)), delayS: 5 };
@@ -34,3 +34,25 @@ test("a session expires behind a crash while its delayed will is marked", async 
     await expectEndBehindCut(world, () => undefined);
   }
 });
+
+test.each(["its delay", "a lost connection", "a takeover"])(
+  "a will goes out once behind a crash while it is marked for %s",
+  async (cause) => {
+    for (const sizeBytes of [2 ** 20, 999_600]) {
+      const world = await World.start();
+      const will = { ...willOf("w", "x".repeat(sizeBytes)), delayS: cause === "its delay" ? 5 : 0 };
+      const s = await world.client("s").connect({ expiryS: 60, will });
+      const shard = world.store.state("s");
+      const write = shard.write.bind(shard);
+      const isMarked = () => shard.keys().some((key) => key.startsWith("fire/"));
+      vi.spyOn(shard, "write").mockImplementation((...all) => void (isMarked() || write(...all)));
+      if (cause === "a takeover") void world.client("s").connectLater({ expiryS: 60, will });
+      else void s.session!.detach({ kind: "lost", expiryS: undefined });
+      await world.clock.runUntil(isMarked);
+      await world.advance(100);
+      await world.crash();
+      await world.advance(240_000);
+      expect(world.wills.length).toBe(1);
+    }
+  },
+);
