@@ -29,12 +29,13 @@ import {
   replicasMax,
   type Site,
 } from "./core/roster.ts";
+import { metaGroup } from "./raft-logs.ts";
 import type { RosterClient } from "./roster-client.ts";
 import { rosterGroup } from "./roster-machine.ts";
 
 export type ControllerSettings = {
   readonly tickMs: number;
-  /** Groups of this node that are being sent to a new member at a time. */
+  /** Groups of this node that are being sent to a new member at a time; `meta` waits for none. */
   readonly movesMax: number;
   /** A member that was not heard of for so long is not there. */
   readonly silentMs: number;
@@ -250,7 +251,9 @@ export class Controller {
       if (change?.op === "promote" && kept.includes(change.node)) return [];
       if (change?.op === "learner") {
         const isHeld = isHeldBack(this.#parts.roster.roster, status.group);
-        if (isHeld || moves >= this.#settings.movesMax) return [];
+        // Without `meta` a new node opens no other shard: those moves would never end.
+        const mustWait = moves >= this.#settings.movesMax && status.group !== metaGroup;
+        if (isHeld || mustWait) return [];
         moves++;
       }
       return [{ status, step }];

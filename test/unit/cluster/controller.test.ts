@@ -7,6 +7,7 @@ import {
 } from "../../../src/cluster/controller.ts";
 import type { Site } from "../../../src/cluster/core/roster.ts";
 import { applyCommand, emptyRoster, type RosterCommand } from "../../../src/cluster/index.ts";
+import { metaGroup } from "../../../src/cluster/raft-logs.ts";
 
 const shard = 1;
 
@@ -111,16 +112,16 @@ test("a read that began before another led the shard allows no step", async () =
 });
 
 /** Leads `movesMax` maps with node 4 as their learner, and one more shard that lacks node 5. */
-async function stepsBesideLearners(fourth: Site["state"]): Promise<unknown[]> {
+async function stepsBesideLearners(fourth: Site["state"], lacking = 2): Promise<unknown[]> {
   const clock = new SimClock();
-  const last = defaultControllerSettings.movesMax + 1;
-  const led = Array.from({ length: last }, (_, at) => ({
+  const led = Array.from({ length: defaultControllerSettings.movesMax + 1 }, (_, at) => ({
     ...{ group: at + 1, id: 1, role: "leader", state: "up", term: 2, peers: [] },
     ...{ commit: 5, configurationIndex: 5 },
     configuration:
-      at + 1 < last ? { voters: [1], learners: [4] } : { voters: [1, 4], learners: [] },
+      at + 1 === lacking ? { voters: [1, 4], learners: [] } : { voters: [1], learners: [4] },
   }));
-  const wanted = (group: number) => (group === last ? [1, 5] : fourth === "active" ? [1, 4] : [1]);
+  const wanted = (group: number) =>
+    group === lacking ? [1, 5] : fourth === "active" ? [1, 4] : [1];
   const roster = {
     ...emptyRoster,
     sites: new Map([[4, { state: fourth }]]),
@@ -132,7 +133,7 @@ async function stepsBesideLearners(fourth: Site["state"]): Promise<unknown[]> {
       clock,
       logger: silentLogger,
       isOpen: () => true,
-      isLog: (group: number) => group === last,
+      isLog: (group: number) => group === lacking,
     },
     roster: { group: { node: 1 }, roster, catchUp: async () => undefined },
     host: { status: () => led, group: () => ({ changeMembership }) },
@@ -146,6 +147,10 @@ async function stepsBesideLearners(fourth: Site["state"]): Promise<unknown[]> {
 test("learners that are being filled count against movesMax, those that are only kept do not", async () => {
   expect(await stepsBesideLearners("active")).toEqual([]);
   expect(await stepsBesideLearners("evacuating")).toEqual([{ op: "learner", node: 5 }]);
+});
+
+test("meta waits for no other move: without it a new node opens none of them", async () => {
+  expect(await stepsBesideLearners("active", metaGroup)).toEqual([{ op: "learner", node: 5 }]);
 });
 
 /** Leads the roster of five, of which node 4 is evacuated, and sees a shard with these voters. */
