@@ -12,7 +12,7 @@ import {
 } from "node:fs";
 import { downloadExport, type Task } from "../../admin/client.ts";
 import { toError } from "../../base/errors.ts";
-import { systemRandom } from "../../base/index.ts";
+import { systemRandom } from "../../base/random.ts";
 import { type AskInput, argument, askCommand, timeUsOf } from "../admin/ask.ts";
 import { bytes, grouped, missedLine } from "../admin/output.ts";
 import { targetOf } from "../admin/target.ts";
