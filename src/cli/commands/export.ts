@@ -1,6 +1,7 @@
 // `flagstone export`: stored messages of a filter as a file of one JSON object a line. The node writes
 // them as a task, which can be paused and survives a restart; when it is done they are fetched.
 
+import { randomBytes } from "node:crypto";
 import {
   closeSync,
   existsSync,
@@ -12,7 +13,6 @@ import {
 } from "node:fs";
 import { downloadExport, type Task } from "../../admin/client.ts";
 import { toError } from "../../base/errors.ts";
-import { systemRandom } from "../../base/random.ts";
 import { type AskInput, argument, askCommand, timeUsOf } from "../admin/ask.ts";
 import { bytes, grouped, missedLine } from "../admin/output.ts";
 import { targetOf } from "../admin/target.ts";
@@ -122,7 +122,7 @@ function checkFree(path: string): void {
 /** Messages may be private: the file is its owner's alone. `part`: its name until it is whole. */
 function createPart(path: string): { part: string; file: number } {
   // Drawn: in a container a later try has the pid of one that was killed.
-  const part = `${path}.${systemRandom.bytes(4).toString("hex")}.partial`;
+  const part = `${path}.${randomBytes(4).toString("hex")}.partial`;
   return { part, file: writing(path, () => openSync(part, "wx", 0o600)) };
 }
 
