@@ -285,9 +285,9 @@ const cutOff = (...cut: readonly ServingProcess[]): void => {
 async function audit(name: string, receivers: readonly Receiver[]): Promise<void> {
   const texts = nodes().map(({ node }) => `audit of ${node}`);
   for (const [at, node] of nodes().entries()) await publishOne(node, name, texts[at] as string);
-  for (const receiver of receivers) {
+  for (const [at, receiver] of receivers.entries()) {
     const isAll = (): boolean => texts.every((text) => receiver.texts(name).includes(text));
-    await waitUntil(isAll, waitMs, () => `${receiver.texts(name)} came`);
+    await waitUntil(isAll, waitMs, () => `${receiver.texts(name)} came to receiver ${at}`);
   }
 }
 
