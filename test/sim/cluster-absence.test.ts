@@ -105,3 +105,16 @@ test.each([400, 700, 1_000, 1_300])(
     expect([wills(), client.received]).toMatchObject([[], [{ type: "connack" }]]);
   },
 );
+
+test("a node that is reached only for moments, between two looks, has been seen", async () => {
+  const { leader, other, wills, clock } = await start("moments", "10s");
+  const client = await mortal(other);
+  for (let round = 0; round < 6; round++) {
+    const mend = cutLoudly(other);
+    await clock.advance(4_000);
+    mend();
+    await clock.runUntil(() => leader.peers.length === 2);
+  }
+  await clock.advance(10_000);
+  expect([wills(), client.received]).toMatchObject([[], [{ type: "connack" }]]);
+});

@@ -31,6 +31,8 @@ export type ClusterLook = {
     readonly node: number;
     readonly state: string;
     readonly answers: boolean;
+    /** Where it is reached by the channel too, which begins up to a beat after it `answers`. */
+    readonly clients?: number;
   }>;
   readonly groups: readonly GroupView[];
 };
@@ -280,7 +282,9 @@ export class MqttProcesses {
     const leaders = looks.map((look) => {
       const isWell =
         look?.hasMajority === true &&
-        look.sites.every(({ answers, state }) => answers || state === "left");
+        look.sites.every(
+          ({ answers, clients, state }) => (answers && clients !== undefined) || state === "left",
+        );
       return isWell ? look.groups.map(({ group, leader }) => `${group}:${leader}`).join() : "";
     });
     return leaders[0] !== "" && leaders.every((each) => each === leaders[0]);

@@ -118,7 +118,9 @@ export class Across {
     nodes.handle(releaseKind, (from, bytes) => this.#onRelease(from, bytes));
     nodes.handle(operateKind, (_, bytes) => this.#onOperate(bytes));
     nodes.onPeersChanged((node, isReached) => {
-      if (isReached) this.#presence.settle(node);
+      if (!isReached) return;
+      this.#presence.settle(node);
+      this.#sweeps.reached(node);
     });
   }
 

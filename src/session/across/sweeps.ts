@@ -72,6 +72,12 @@ export class Sweeps {
     this.#cancel?.();
   }
 
+  /** Behind a link that comes and goes, every look may miss it. */
+  reached(node: number): void {
+    const start = this.#parts.nodes.startOf(node);
+    if (start !== undefined) this.#absence.seen({ node, start });
+  }
+
   /** A row of `live/` or `will/` names this owner. */
   owned(shard: MapShard, owner: Owner | undefined): void {
     if (owner !== undefined) this.#absence.named(owner);

@@ -28,6 +28,13 @@ export class Absence {
     return gone;
   }
 
+  /** Reached between two looks: it is here until the next. */
+  seen(owner: Owner): void {
+    const name = nameOf(owner);
+    this.#awaySinceMs.delete(name);
+    this.#here.add(name);
+  }
+
   /** By a row. One never seen may have come and gone between two looks: it is here until the next. */
   named(owner: Owner): void {
     const name = nameOf(owner);
