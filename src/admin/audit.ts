@@ -1,5 +1,6 @@
 // The audit log: who changed what, one JSON object a line, kept apart from the node's log. It is
-// written before the answer leaves; a failure to write it fails no change, and is told in the log.
+// written before the answer leaves; a failure to write it fails no change, and is told in the log
+// and by an alarm.
 //
 // Four trails, each with two files of bounded size, of which the older goes when the younger is full:
 // changes that need an admin, others that admins made, those that operators made, and attempts of keys
@@ -17,6 +18,7 @@ import {
   toError,
   writeFully,
 } from "../base/index.ts";
+import type { Alarm } from "../store/index.ts";
 import type { AuditEntry } from "./contract.ts";
 
 export const auditTrails = ["admin", "byAdmin", "operator", "refused"] as const;
@@ -50,6 +52,7 @@ export type AuditPage = {
 export class AuditLog {
   readonly #trails: Readonly<Record<AuditTrail, Trail>>;
   readonly #components: AuditComponents;
+  #alarm: Alarm | undefined;
 
   constructor(dir: string, bytesMax: number, components: AuditComponents) {
     this.#components = components;
@@ -65,9 +68,21 @@ export class AuditLog {
   }
 
   /** Resolves when the line is durable, or could not be written. */
-  add(entry: AuditEntry, trail: AuditTrail): Promise<void> {
+  async add(entry: AuditEntry, trail: AuditTrail): Promise<void> {
     this.#components.logger.info("admin.change", { ...entry });
-    return this.#trails[trail].add(Buffer.from(`${JSON.stringify(entry)}\n`));
+    const failure = await this.#trails[trail].add(Buffer.from(`${JSON.stringify(entry)}\n`));
+    this.#alarm = failure && {
+      name: "audit_fails",
+      subject: "audit log",
+      severity: "warning",
+      sinceMs: this.#alarm?.sinceMs ?? entry.timeMs,
+      message: `its last entry was not written (${failure.message}): changes are made all the same`,
+      help: "Look at the volume, and at `admin/` in the data directory. What is missing is in the log as `admin.change`.",
+    };
+  }
+
+  alarms(): Alarm[] {
+    return this.#alarm === undefined ? [] : [this.#alarm];
   }
 
   /** Newest first, over all trails. What was added since a first page is on none that follows it. */
@@ -159,7 +174,7 @@ class Trail {
   readonly #components: AuditComponents;
   #file: DiskFile | undefined;
   #sizeBytes = 0;
-  #work: Promise<void> = Promise.resolve();
+  #work: Promise<unknown> = Promise.resolve();
 
   constructor(name: string, settings: TrailSettings, components: AuditComponents) {
     this.#path = `${name}.ndjson`;
@@ -168,13 +183,19 @@ class Trail {
     this.#components = components;
   }
 
-  add(line: Buffer): Promise<void> {
-    this.#work = this.#work
+  /** Resolves with why it was not written, if it was not. */
+  add(line: Buffer): Promise<Error | undefined> {
+    const added = this.#work
       .then(() => this.#append(line))
-      .catch((error: unknown) => {
-        this.#components.logger.error("admin.audit_failed", { error: toError(error) });
-      });
-    return this.#work;
+      .then(
+        () => undefined,
+        (error: unknown) => {
+          this.#components.logger.error("admin.audit_failed", { error: toError(error) });
+          return toError(error);
+        },
+      );
+    this.#work = added;
+    return added;
   }
 
   /** Between two entries: one of them may rename the files. */

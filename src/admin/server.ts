@@ -40,6 +40,7 @@ export type AdminServer = {
   /** The one that was given where the settings said 0. */
   readonly port: number;
   readonly tasks: Tasks;
+  readonly audit: Pick<AuditLog, "alarms">;
   /** Its secret, which is not kept: call it when that can be told. Undefined where there is a key. */
   createFirstKey(): Promise<string | undefined>;
   /** Stops long work, which the next start goes on with. Before the store closes. */
@@ -131,6 +132,7 @@ export async function openAdmin(
     host: settings.host,
     port,
     tasks,
+    audit,
     createFirstKey: () => keys.createFirst(),
     stopTasks: () => tasks.close(),
     close: async () => {

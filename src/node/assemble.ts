@@ -55,7 +55,7 @@ export type Components = {
 /** Users, keys and rules of a running node. */
 export type SecurityFace = Pick<
   Security,
-  "users" | "rules" | "replaceRules" | "reload" | "certificates"
+  "users" | "rules" | "replaceRules" | "reload" | "certificates" | "alarms"
 >;
 
 export type AssembleContext = {

@@ -4,6 +4,7 @@
 import { describeSize } from "../base/index.ts";
 import type { Overdue } from "./checkpointer.ts";
 import type { Databases } from "./databases.ts";
+import type { Failures } from "./errands.ts";
 import type { Groups } from "./groups.ts";
 import type { Hang } from "./hang-watch.ts";
 import type { Alarm } from "./operator-api.ts";
@@ -13,14 +14,19 @@ export function alarmsOf(
   databases: Databases,
   hang: Hang | undefined,
   overdue: Overdue | undefined,
+  retention: Failures | undefined,
 ): Alarm[] {
   const hung = hang === undefined ? [] : [hangAlarm(hang)];
   const late = overdue === undefined ? [] : [overdueAlarm(overdue)];
+  const looks = groups.keeper?.failing;
   return [
     ...hung,
     ...groupAlarms(groups),
     ...volumeAlarms(groups),
     ...late,
+    ...(retention === undefined ? [] : [retentionAlarm(retention)]),
+    ...(looks === undefined ? [] : [looksAlarm(looks)]),
+    ...leftAlarms(databases),
     ...shardAlarms(databases),
   ];
 }
@@ -34,6 +40,46 @@ function overdueAlarm({ shards, sinceMs }: Overdue): Alarm {
     message: "no checkpoint comes about: nothing is lost, but the log grows, and a start with it",
     help: "Look at the volume; `store.checkpoint_failed` or `store.slab_reopen_failed` in the log says why.",
   };
+}
+
+function retentionAlarm({ sinceMs, reason }: Failures): Alarm {
+  return {
+    name: "retention_fails",
+    subject: "generations",
+    severity: "warning",
+    sinceMs,
+    message: `generations are not ended or dropped (${reason}): what is too old stays, and takes room`,
+    help: "Look at the volume, its permissions and the limit of open files; it is tried again by itself.",
+  };
+}
+
+function looksAlarm({ sinceMs, reason }: Failures): Alarm {
+  return {
+    name: "quota_looks_fail",
+    subject: "quotas",
+    severity: "warning",
+    sinceMs,
+    message: `room is not measured or freed (${reason}): a full group may stay full, and the volume may fill unseen`,
+    help: "Look at the volume and its permissions; it is tried again by itself.",
+  };
+}
+
+function leftAlarms(databases: Databases): Alarm[] {
+  const times = databases.list.flatMap(({ shards }) =>
+    shards.flatMap(({ log }) => log?.generations.troubles.leftSinceMs ?? []),
+  );
+  if (times.length === 0) return [];
+  return [
+    {
+      name: "slabs_left",
+      subject: "volume",
+      severity: "warning",
+      sinceMs: Math.min(...times),
+      message:
+        "folders of dropped or packed generations were not removed: they take room until a start",
+      help: "`store.slab_close_incomplete` in the log says why. Mend that, and restart the node.",
+    },
+  ];
 }
 
 function hangAlarm({ what, path, sinceMs }: Hang): Alarm {
@@ -103,7 +149,7 @@ function shardAlarms(databases: Databases): Alarm[] {
       const { shard, log } = open;
       const lostUs = Math.max(
         log?.generations.dropped.lastUs("damaged") ?? 0,
-        log?.generations.blockLostUs ?? 0,
+        log?.generations.troubles.blockLostUs ?? 0,
         ...shard.recoveries.map(({ toUs }) => toUs),
       );
       // Nobody misses any more what would have been dropped by now.

@@ -1,5 +1,5 @@
 // Work that the keeper of groups asks of others. One that hangs must not end its looks, which alone
-// open a full group.
+// open a full group. And when upkeep that is tried again and again counts as failing.
 
 import { type Clock, settlesWithin } from "../base/index.ts";
 import type { Shard } from "./shard.ts";
@@ -36,4 +36,31 @@ export class Errands {
     done.catch(this.report);
     return false;
   }
+}
+
+/** Failures that have followed each other. `sinceMs` is of the wall clock, the others monotonic. */
+export type Failures = {
+  readonly sinceMs: number;
+  readonly firstMs: number;
+  readonly lastMs: number;
+  readonly reason: string;
+};
+
+/** Twice the time between two measurements of a quiet group. */
+const failureGapMsMax = 60_000;
+/** Beyond elections, and beyond what two failures can span. */
+const failingMsMin = 120_000;
+
+export function failedAgain(before: Failures | undefined, clock: Clock, reason: string): Failures {
+  const lastMs = clock.elapsedMs();
+  if (before !== undefined && lastMs - before.lastMs < failureGapMsMax) {
+    return { ...before, lastMs, reason };
+  }
+  return { sinceMs: Math.round(clock.wallUs() / 1_000), firstMs: lastMs, lastMs, reason };
+}
+
+/** A pause ends them, not a success: work may also cease to be due, or go to another leader. */
+export function ifLasting(failures: Failures | undefined, clock: Clock): Failures | undefined {
+  if (failures === undefined || failures.lastMs - failures.firstMs < failingMsMin) return undefined;
+  return clock.elapsedMs() - failures.lastMs < failureGapMsMax ? failures : undefined;
 }

@@ -14,7 +14,7 @@ import {
 } from "../base/index.ts";
 import type { ShardNumber } from "./api.ts";
 import { nextSpaceState, type SpaceState, type Watermarks } from "./core/watermarks.ts";
-import { Errands } from "./errands.ts";
+import { Errands, type Failures, failedAgain, ifLasting } from "./errands.ts";
 import { storeErrors } from "./errors.ts";
 import type { Group } from "./group.ts";
 import { type FreeingParts, GroupFreeing, logsOf } from "./group-freeing.ts";
@@ -44,6 +44,7 @@ export class GroupKeeper {
   #spaceAtMs = 0;
   #freeBytes = 0;
   #totalBytes = 0;
+  #failures: Failures | undefined;
   #cancel: Cancel | undefined;
   #kicked = false;
   #looking = false;
@@ -93,6 +94,10 @@ export class GroupKeeper {
     return { state: this.#space, sinceMs: this.#spaceAtMs, freeBytes: this.#freeBytes };
   }
 
+  get failing(): Failures | undefined {
+    return ifLasting(this.#failures, this.#parts.clock);
+  }
+
   /** As last looked up. */
   floorOf(shard: ShardNumber): number | undefined {
     return this.#freeing.floorOf(shard);
@@ -137,7 +142,10 @@ export class GroupKeeper {
     try {
       await this.#lookAtVolume();
       for (const group of this.#parts.groups) {
-        await this.#errands.run(`group ${group.name}`, () => at(group).catch(this.#failed));
+        const name = `group ${group.name}`;
+        if (await this.#errands.run(name, () => at(group).catch(this.#failed))) continue;
+        // A look that hangs is logged only once.
+        this.#failures = failedAgain(this.#failures, this.#parts.clock, `${name} does not answer`);
       }
     } catch (error) {
       this.#failed(error);
@@ -157,7 +165,9 @@ export class GroupKeeper {
 
   readonly #failed = (error: unknown): void => {
     if (this.#closed || isDrop(error)) return;
-    this.#parts.logger.warn("store.quota_look_failed", { reason: toError(error).message });
+    const reason = toError(error).message;
+    this.#failures = failedAgain(this.#failures, this.#parts.clock, reason);
+    this.#parts.logger.warn("store.quota_look_failed", { reason });
   };
 
   async #lookAtVolume(): Promise<void> {

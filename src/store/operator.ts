@@ -15,6 +15,7 @@ import type { StoreTime } from "./commit-clock.ts";
 import { type Amount, type Generation, totalOf } from "./core/generations.ts";
 import { type DropParts, dropDatabase } from "./database-drop.ts";
 import { type Databases, holdsByShard, type OpenDatabase } from "./databases.ts";
+import type { Failures } from "./errands.ts";
 import { storeErrors } from "./errors.ts";
 import { explainFilter } from "./explain.ts";
 import type { Group } from "./group.ts";
@@ -62,6 +63,7 @@ export type OperatorParts = DropParts & {
   readonly groups: Groups;
   readonly hangs: HangWatch;
   readonly checkpointer: Checkpointer;
+  readonly retentionFailing: () => Failures | undefined;
   readonly checkPositions: (...all: readonly Positions[]) => void;
   readonly log: WriteAheadLog;
   readonly clock: Clock;
@@ -82,6 +84,7 @@ export class Operator implements StoreOperator {
   readonly #groups: Groups;
   readonly #hangs: HangWatch;
   readonly #checkpointer: Checkpointer;
+  readonly #retentionFailing: OperatorParts["retentionFailing"];
   readonly #checkPositions: OperatorParts["checkPositions"];
   readonly #log: WriteAheadLog;
   readonly #clock: Clock;
@@ -96,6 +99,7 @@ export class Operator implements StoreOperator {
     this.#groups = parts.groups;
     this.#hangs = parts.hangs;
     this.#checkpointer = parts.checkpointer;
+    this.#retentionFailing = parts.retentionFailing;
     this.#checkPositions = parts.checkPositions;
     this.#log = parts.log;
     this.#clock = parts.clock;
@@ -159,6 +163,7 @@ export class Operator implements StoreOperator {
       this.#databases,
       this.#hangs.look(),
       this.#checkpointer.overdue(),
+      this.#retentionFailing(),
     );
   }
 

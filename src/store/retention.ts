@@ -9,6 +9,7 @@ import { type Cancel, type Clock, type Logger, toError } from "../base/index.ts"
 import type { StoreTime } from "./commit-clock.ts";
 import { amountOfShard, type Generation, totalOf } from "./core/generations.ts";
 import { dropWaitMs, isRotationDue } from "./core/retention.ts";
+import { type Failures, failedAgain, ifLasting } from "./errands.ts";
 import type { PlacedLog } from "./far/placed-log.ts";
 import type { LogShard } from "./log-shard.ts";
 import type { Retention } from "./operator-api.ts";
@@ -51,6 +52,7 @@ export class RetentionKeeper {
   /** Databases whose shards at other nodes are being asked for their sizes. */
   readonly #asking = new Set<string>();
   readonly #startedMs: number;
+  #failures: Failures | undefined;
   #cancel: Cancel | undefined;
   #closed = false;
 
@@ -63,6 +65,10 @@ export class RetentionKeeper {
   close(): void {
     this.#closed = true;
     this.#cancel?.();
+  }
+
+  get failing(): Failures | undefined {
+    return ifLasting(this.#failures, this.#parts.clock);
   }
 
   /** A shard has grown: its generation may be full before the next look. */
@@ -199,6 +205,8 @@ export class RetentionKeeper {
         if (this.#closed) return;
         this.#parts.counters.retentionFailures++;
         const fields = { shard: log.number, reason: toError(error).message };
+        const reason = `shard ${log.number}: ${fields.reason}`;
+        this.#failures = failedAgain(this.#failures, this.#parts.clock, reason);
         this.#parts.logger.warn("store.retention_failed", fields);
       })
       .finally(() => underWay.delete(log));

@@ -224,6 +224,7 @@ export class LocalStore implements Store {
       configured: settings.databases,
       hangs: opener.hangs,
       checkpointer: this.#checkpointer,
+      retentionFailing: () => this.#retention?.failing,
       time: opener.time,
       isClosed: () => this.#isClosed,
       groups: this.#groups,

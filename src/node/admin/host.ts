@@ -3,6 +3,7 @@
 
 import type {
   AdminHost,
+  AdminServer,
   Check,
   ConfigChangeInfo,
   ConfigValue,
@@ -53,6 +54,7 @@ export class NodeView implements AdminHost, Viewed {
   #ready: ReadyParts | undefined;
   #running: RunningParts | undefined;
   #tasksActive: () => number = () => 0;
+  #audit: AdminServer["audit"] | undefined;
   #retention: RetentionWatch | undefined;
   #leaders: LeaderWatch | undefined;
   #clocks: ClockWatch | undefined;
@@ -101,6 +103,10 @@ export class NodeView implements AdminHost, Viewed {
 
   watchTasks(active: () => number): void {
     this.#tasksActive = active;
+  }
+
+  watchAudit(audit: AdminServer["audit"]): void {
+    this.#audit = audit;
   }
 
   async close(): Promise<void> {
@@ -153,9 +159,11 @@ export class NodeView implements AdminHost, Viewed {
       ...(ready.rulesAlarms?.() ?? []),
       ...running.operator.alarms(),
       ...certificateAlarms(ready.certificates(), nowMs),
+      ...(ready.security?.alarms() ?? []),
       ...(this.#retention?.alarms() ?? []),
       ...this.#recordAlarms(),
       ...this.#reloadAlarms(),
+      ...(this.#audit?.alarms() ?? []),
     ];
   }
 

@@ -56,6 +56,7 @@ export async function openOperator(
   const server = closer.own(opened);
   const { host, port, tasks } = server;
   view.watchTasks(() => tasks.activeCount);
+  view.watchAudit(server.audit);
   return {
     admit: async () => ({ host, port, firstKey: await server.createFirstKey() }),
     began: (phase) => view.began(phase),

@@ -10,6 +10,7 @@ import {
   loadJwt,
   RotatingKeys,
 } from "../../broker/index.ts";
+import type { Alarm } from "../../store/index.ts";
 import type { Settings } from "../config/keys.ts";
 import { algorithmsOf } from "../config/security-rules.ts";
 import { nodeErrors } from "../errors.ts";
@@ -25,11 +26,14 @@ export interface TokenKeys {
   prepare?(): Promise<() => void>;
   /** Asks a URL anew. Its answer holds when it comes, and is waited for some seconds. */
   fetch?(): Promise<void>;
+  alarms?(): Alarm[];
   close(): void;
 }
 
 /** After a failure, and between two fetches for the sake of unknown keys. */
 const retryMs = 10_000;
+/** While former keys hold, a shorter outage of the issuer is no alarm. */
+const failingMsMin = 60_000;
 const fetchTimeoutMs = 10_000;
 /** The next reload waits for this one, and may withdraw something. */
 const reloadWaitMs = 2000;
@@ -78,7 +82,8 @@ class FetchedKeys implements TokenKeys {
   #fetchedMs = Number.NEGATIVE_INFINITY;
   #fetching: Promise<boolean> | undefined;
   #cancel: Cancel | undefined;
-  #isFetched = false;
+  /** Of the fetches since the last good one. `sinceMs` is of the wall clock. */
+  #failure: { sinceMs: number; firstMs: number; reason: string } | undefined;
   #isClosed = false;
 
   constructor(jwt: Jwt, { clock, logger, onChange }: TokenKeysComponents) {
@@ -104,11 +109,27 @@ class FetchedKeys implements TokenKeys {
   }
 
   async start(): Promise<void> {
-    const isGood = await this.#fetch();
-    if (this.#isClosed) return;
-    this.#cancel = this.#clock.schedule(isGood ? this.#jwt.refreshMs : retryMs, () => {
-      this.start().catch(() => undefined); // it never rejects
-    });
+    await this.#fetch();
+  }
+
+  alarms(): Alarm[] {
+    if (this.#failure === undefined) return [];
+    const { sinceMs, firstMs, reason } = this.#failure;
+    const hasKeys = this.#keys.current !== undefined;
+    if (hasKeys && this.#clock.elapsedMs() - firstMs < failingMsMin) return [];
+    const effect = hasKeys
+      ? "the former ones hold, withdrawn ones too, and tokens of new ones are refused"
+      : "nobody logs in with a token";
+    return [
+      {
+        name: "token_keys_unavailable",
+        subject: "authentication",
+        severity: hasKeys ? "warning" : "critical",
+        sinceMs,
+        message: `the keys of tokens cannot be fetched (${reason}): ${effect}`,
+        help: "Check the issuer, and the way from here to `authentication.jwt.jwksUrl`; it is asked every 10 s.",
+      },
+    ];
   }
 
   fetch(): Promise<void> {
@@ -132,7 +153,7 @@ class FetchedKeys implements TokenKeys {
   /** Not for every token that somebody makes up. False: the last fetch has failed. */
   async #fetchForUnknown(): Promise<boolean> {
     if (this.#fetching !== undefined) return this.#fetching;
-    if (this.#clock.elapsedMs() - this.#fetchedMs < retryMs) return this.#isFetched;
+    if (this.#clock.elapsedMs() - this.#fetchedMs < retryMs) return this.#failure === undefined;
     return this.#fetch();
   }
 
@@ -156,12 +177,20 @@ class FetchedKeys implements TokenKeys {
         this.#logger.info("node.token_keys_changed");
         this.#onChange();
       }
-      this.#isFetched = true;
+      this.#failure = undefined;
     } catch (error) {
-      this.#logger.error("node.token_keys_unavailable", { reason: reasonOf(error) });
-      this.#isFetched = false;
+      const reason = reasonOf(error);
+      this.#logger.error("node.token_keys_unavailable", { reason });
+      const sinceMs = Math.floor(this.#clock.wallUs() / 1000);
+      this.#failure = { sinceMs, firstMs: this.#clock.elapsedMs(), ...this.#failure, reason };
     }
-    return this.#isFetched;
+    const isGood = this.#failure === undefined;
+    this.#cancel?.();
+    if (!this.#isClosed) {
+      const waitMs = isGood ? this.#jwt.refreshMs : retryMs;
+      this.#cancel = this.#clock.schedule(waitMs, () => void this.#fetch()); // it never rejects
+    }
+    return isGood;
   }
 }
 

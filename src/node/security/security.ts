@@ -30,7 +30,7 @@ import {
   verifierSettingsDefault,
   withoutCredentials,
 } from "../../broker/index.ts";
-import type { MapShard } from "../../store/index.ts";
+import type { Alarm, MapShard } from "../../store/index.ts";
 import type { Settings } from "../config/keys.ts";
 import { algorithmsOf, chainOf } from "../config/security-rules.ts";
 import { nodeErrors } from "../errors.ts";
@@ -91,6 +91,7 @@ export class Security {
   readonly #ruleAccess: RuleAccess | undefined;
   #tokenKeys: TokenKeys | undefined;
   #decoyKey: Buffer | undefined;
+  #rulesAlarm: Alarm | undefined;
   /** Of the one in force. */
   #isRuleFileEmpty = true;
   #recheck: () => void = () => undefined;
@@ -135,8 +136,11 @@ export class Security {
       logger.error("node.user_unreadable", { reason: toError(error).message }),
     );
     await this.rules.load({
-      changed: () => this.#useRules(),
-      kept: (error) => logger.error("node.security_kept", { reason: toError(error).message }),
+      changed: () => {
+        this.#rulesAlarm = undefined;
+        this.#useRules();
+      },
+      kept: (error) => this.#keepRules(toError(error).message),
       doubted: ({ message }) => logger.warn("node.stored_rule_doubtful", { reason: message }),
     });
     if (this.#asks("jwt")) {
@@ -146,6 +150,24 @@ export class Security {
     }
     (await this.#readFiles())();
     await this.#warnOfOpenFiles();
+  }
+
+  #keepRules(reason: string): void {
+    const { clock, logger } = this.#components;
+    logger.error("node.security_kept", { reason });
+    this.#rulesAlarm = {
+      name: "rules_refused",
+      subject: "stored rules",
+      severity: "critical",
+      sinceMs: this.#rulesAlarm?.sinceMs ?? Math.floor(clock.wallUs() / 1000),
+      message: `this node cannot read the latest (${reason}): it goes by the former ones`,
+      help: "Store the rules anew at this node, before it stops: the next start would not come up.",
+    };
+  }
+
+  alarms(): Alarm[] {
+    const rules = this.#rulesAlarm === undefined ? [] : [this.#rulesAlarm];
+    return [...rules, ...(this.#tokenKeys?.alarms?.() ?? [])];
   }
 
   /** Once the store takes writes, and before `termsOf`. */

@@ -173,9 +173,9 @@ export class Generations {
     return this.dropped.sorted;
   }
 
-  /** The latest commit time of a block that was found lost since the start; 0: none. */
-  get blockLostUs(): number {
-    return this.#parts.reader.lostUs;
+  /** The commit time of the newest block found lost, 0 for none; since when a folder is left. */
+  get troubles(): { readonly blockLostUs: number; readonly leftSinceMs: number | undefined } {
+    return { blockLostUs: this.#parts.reader.lostUs, leftSinceMs: this.#shelf.leftSinceMs };
   }
 
   /** The slab that was current had lost something: what the log says of its streams is void. */

@@ -46,6 +46,8 @@ export class SlabShelf {
   /** By folder. */
   readonly #leaving = new Map<string, Promise<void>>();
   #closed = false;
+  /** Since when a folder that should have gone is still there, by the wall clock. */
+  leftSinceMs: number | undefined;
 
   constructor(parts: SlabShelfParts) {
     this.#parts = parts;
@@ -179,6 +181,7 @@ export class SlabShelf {
       .catch((error: unknown) => {
         // The table no longer names it: the next start removes it as an orphan.
         const reason = error instanceof Error ? error.message : String(error);
+        this.leftSinceMs ??= Math.round(this.#parts.kv.clock.wallUs() / 1_000);
         this.#parts.logger.warn("store.slab_close_incomplete", { slab: folder, reason });
       })
       .finally(() => {

@@ -340,6 +340,7 @@ describe("a running store", () => {
     const first = new Reader(store, ["#"], new Map(), { room: 2 });
     await m.clock.advance(100);
     expect(first.values).toHaveLength(2);
+    expect(store.operator.alarms()).toMatchObject([{ name: "data_damaged" }]);
     const positions = first.subscriber.positions();
     m.kill();
     ({ store } = await m.boot());

@@ -414,3 +414,28 @@ test("stored rules that would be refused today keep no node from starting, and a
   expect(warn.mock.calls).toEqual([["node.stored_rule_doubtful", { reason }]]);
   await expect(security.replaceRules(text)).rejects.toMatchObject({ code: "BROKER_RULES_INVALID" });
 });
+
+test("keys that cannot be fetched are an alarm: at once without any, else after a minute", async () => {
+  let text: string | undefined;
+  const jwksUrl = await serveKeys(() => text);
+  const settings = createSettings({ authentication: { chain: ["jwt"], jwt: { jwksUrl } } });
+  const clock = new SimClock();
+  const random = new SeededRandom(1);
+  const security = await openSecurity(settings, { clock, random, logger: silentLogger, meta });
+  onTestFinished(() => security.close());
+  const name = "token_keys_unavailable";
+  expect(security.alarms()).toMatchObject([{ name, severity: "critical" }]);
+  text = await keySetOf(first);
+  await security.reload();
+  expect(security.alarms()).toEqual([]);
+  text = undefined;
+  await security.reload();
+  expect(security.alarms()).toEqual([]);
+  await clock.advance(60_000);
+  await security.reload();
+  expect(security.alarms()).toMatchObject([{ name, severity: "warning" }]);
+  // Long before the next `refresh`.
+  text = await keySetOf(first);
+  await clock.advance(10_000);
+  await vi.waitFor(() => expect(security.alarms()).toEqual([]), 10_000);
+});
