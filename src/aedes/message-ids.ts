@@ -53,19 +53,22 @@ export class MessageIds {
     return { messageId: wanted, end: () => undefined };
   }
 
-  /** Where two packets have one id after all, it names the newer one. */
+  /**
+   * Where two packets have one id after all, it stays with the one that it names: the next answer is
+   * for that. The other gets it when it is sent again, or no answer would ever end it.
+   */
   async move(
     client: string,
     { before, after }: { before: number | undefined; after: number | undefined },
     order: number,
     writes: MapWrite[],
   ): Promise<void> {
-    if (before === after) return;
     const { keys } = this.#state;
-    if (before !== undefined && (await this.readOrder(client, before)) === order) {
+    const isGivenUp = before !== undefined && before !== after;
+    if (isGivenUp && (await this.readOrder(client, before)) === order) {
       writes.push({ key: keys.sent(client, before), value: undefined });
     }
-    if (after !== undefined) {
+    if (after !== undefined && (await this.readOrder(client, after)) === undefined) {
       writes.push({ key: keys.sent(client, after), value: encodeNumber(order) });
     }
   }

@@ -58,6 +58,7 @@ export class Queues {
     if (this.#named.get(name)?.deref() === undefined) this.#named.delete(name);
   });
 
+  /** Orders of the packets that Aedes was given to send: their ids may name others. */
   readonly #givenOut = new WeakMap<AedesPacket, number>();
   /** Orders of what each connection was sent and has not finished. */
   readonly #sent = new WeakMap<AedesClient, Set<number>>();
@@ -152,6 +153,7 @@ export class Queues {
     this.#sent.set(connection, sent);
     const order = await this.#noteOffer(connection, packet, sent);
     if (order === undefined) return false;
+    this.#givenOut.set(packet, order);
     if (connection.connackSent !== false || hasCleanStart(connection)) return true;
     // Nothing may come before the CONNACK. The queue is read behind it, and has this packet.
     sent.delete(order);
@@ -263,9 +265,7 @@ export class Queues {
   async clear(connection: AedesClient, packet: AedesPacket): Promise<AedesPacket | undefined> {
     const client = connection.id;
     const order =
-      packet.messageId !== undefined
-        ? await this.#ids.readOrder(client, packet.messageId)
-        : this.#givenOut.get(packet);
+      this.#givenOut.get(packet) ?? (await this.#ids.readOrder(client, packet.messageId));
     if (order === undefined) return undefined;
     return this.#lock.run(`${client}/${order}`, async () => {
       const entry = await this.#entryAt(client, order);

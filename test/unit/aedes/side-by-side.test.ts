@@ -2,6 +2,7 @@
 
 import { afterEach, beforeEach, expect, test, vi } from "vitest";
 import { CallbackPersistence } from "../../../src/aedes/index.ts";
+import type { AedesClient, AedesPacket } from "../../../src/aedes/types.ts";
 import { AedesMachine, type Host } from "../../support/aedes-host.ts";
 
 let machine: AedesMachine;
@@ -110,4 +111,59 @@ test("a publish that is too large leaves nothing in the queues of its many recei
   await expect(queuing).rejects.toMatchObject({ code: "STORE_ENTRY_TOO_LARGE" });
   await host.persistence.storeRetained({ topic: "behind", payload: "" });
   expect(await keys()).toEqual([]);
+});
+
+/** As Aedes notes a packet before it writes it; resolves with the id that it goes under. */
+async function send(connection: AedesClient, queuedPacket: AedesPacket): Promise<number> {
+  const packet = { ...queuedPacket, messageId: 1, writeCallback: () => undefined };
+  await host.persistence.outgoingUpdate(connection, packet);
+  return packet.messageId;
+}
+
+/** Sends until no free id is found, as to a client that has 65,535 unanswered; tells the ids. */
+async function sendUntilAnIdRepeats(connection: AedesClient): Promise<number[]> {
+  const ids: number[] = [];
+  while (new Set(ids).size === ids.length) {
+    const packet = { ...packetOf(`${ids.length}`, 0), brokerId: "b", brokerCounter: ids.length };
+    await host.persistence.outgoingEnqueue({ clientId: "away" }, packet);
+    ids.push(await send(connection, packet));
+  }
+  return ids;
+}
+
+const connectionOf = () => ({ id: "away", conn: {} }) as AedesClient;
+
+test("of two messages under one id the answer ends the older, and the next connection the other", async () => {
+  const { persistence } = host;
+  const first = connectionOf();
+  const ids = await sendUntilAnIdRepeats(first);
+  for (const messageId of ids) await persistence.outgoingClearMessageId(first, { messageId });
+  expect.soft(await queued()).toEqual([`${ids.length - 1}`]);
+  const next = connectionOf();
+  for await (const packet of persistence.outgoingStream(next)) {
+    await persistence.outgoingClearMessageId(next, { messageId: await send(next, packet) });
+  }
+  expect(await keys()).toEqual([]);
+});
+
+test("a clean start discards both of two messages under one id", async () => {
+  const { persistence } = host;
+  await sendUntilAnIdRepeats(connectionOf());
+  const clean = connectionOf();
+  for await (const packet of persistence.outgoingStream(clean)) {
+    await persistence.outgoingClearMessageId(clean, packet);
+  }
+  expect(await keys()).toEqual([]);
+});
+
+test("a message that Aedes drops in the place of sending it takes no other of its id along", async () => {
+  const connection = connectionOf();
+  await sendUntilAnIdRepeats(connection);
+  const before = await queued();
+  const name = { brokerId: "c", brokerCounter: 1 };
+  const packet = { ...packetOf("dropped", 1), ...name, writeCallback: () => undefined };
+  await host.persistence.outgoingEnqueue({ clientId: "away" }, packet);
+  await host.persistence.outgoingUpdate(connection, packet);
+  await host.persistence.outgoingClearMessageId(connection, packet);
+  expect(await queued()).toEqual(before);
 });
