@@ -283,7 +283,10 @@ export class Tasks {
     const { disk, logger } = this.#components;
     try {
       await disk.remove(exportPath(this.#exportsDir, id));
+      // Before its task is forgotten: a file that a power cut brought back would stay for good.
+      await disk.syncDir(this.#exportsDir);
     } catch (error) {
+      if (isCodedError(error, "DISK_NOT_FOUND")) return; // no export has come to make the folder
       logger.warn("admin.export_not_removed", { task: id, error: toError(error) });
     }
   }

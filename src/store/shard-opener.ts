@@ -33,7 +33,7 @@ import type { LogState } from "./log-state.ts";
 import { visitLogged } from "./logged-ttvs.ts";
 import type { ShardMachine } from "./machine.ts";
 import { type LeftCopy, MapCopier, type MapCopySizes } from "./map/map-copy.ts";
-import { removeMaps } from "./map/map-folder.ts";
+import { mapFolder, removeMaps } from "./map/map-folder.ts";
 import { MapRoom } from "./map/map-room.ts";
 import { MapShard, mapCounterHelp, type StageMap } from "./map/map-shard.ts";
 import { MapSlab } from "./map/map-slab.ts";
@@ -267,7 +267,8 @@ export class ShardOpener {
       for (const name of storeNames) await kv.destroy(joinPath(dir, entry.name, name));
     }
     await removeMaps(dir, undefined, this.#mendParts());
-    await kv.destroy(joinPath(dir, "store"));
+    // By name: stores in memory have no folder that a list would show.
+    for (const name of [mapFolder(0), "store"]) await kv.destroy(joinPath(dir, name));
     await disk.removeDir(dir);
     await disk.syncDir(parent);
   }

@@ -4,6 +4,7 @@ import type { TaskStore } from "../../../src/admin/task-work.ts";
 import { Tasks } from "../../../src/admin/tasks.ts";
 import {
   CodedError,
+  replaceFile,
   SeededRandom,
   SimClock,
   SimDisk,
@@ -302,6 +303,22 @@ test("files of exports outlive a damaged file of tasks, and are named", async ()
   await clock.complete(Tasks.open("admin", { disk, clock, random: new SeededRandom(1), logger }));
   expect(warned).toEqual(["admin.tasks_damaged", "admin.export_orphaned"]);
   expect(await clock.complete(disk.list("admin/exports"))).toHaveLength(2);
+});
+
+test("no power cut brings back the file of an export that is forgotten", async () => {
+  const { clock, disk } = machine();
+  await clock.complete(disk.makeDir("admin/exports"));
+  const id = "export-0123abcd";
+  const task = { id, kind: "export", state: "done", endedMs: 1, shardsLeft: [] };
+  const list = Buffer.from(JSON.stringify({ format: 1, tasks: [task] }));
+  for (let round = 0; round < 8; round++) {
+    await clock.complete(replaceFile(disk, "admin/tasks.json", list));
+    await clock.complete(replaceFile(disk, `admin/exports/${id}.ndjson`, Buffer.from("{}")));
+    const parts = { disk, clock, random: new SeededRandom(1), logger: silentLogger };
+    await clock.complete(Tasks.open("admin", parts).then((tasks) => tasks.remove(id)));
+    disk.crash();
+    expect(await clock.complete(disk.list("admin/exports"))).toEqual([]);
+  }
 });
 
 test("a drop goes from the oldest on, tells how far it is, and can be stopped between two ends", async () => {

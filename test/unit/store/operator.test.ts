@@ -337,6 +337,16 @@ test("stats name nothing that was dropped while they measured", async () => {
   expect(stats.streams).toEqual([]);
 });
 
+test("a dropped database of rows leaves no store on a machine in memory", async () => {
+  const m = machine();
+  const { operator } = (await m.boot()).store;
+  const before = m.kv.paths;
+  await m.clock.complete(operator.createDatabase({ name: "rows", layout: "map", shards: 1 }));
+  await m.clock.complete(operator.dropDatabase("rows"));
+  await m.clock.advance(1_000);
+  expect(m.kv.paths).toEqual(before);
+});
+
 test("shards, generations, streams and groups are shown with what they hold", async () => {
   const m = machine();
   const { store } = await m.boot();
