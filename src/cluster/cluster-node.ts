@@ -55,7 +55,7 @@ import { type RosterCommand, servingSites } from "./core/roster.ts";
 import type { NodeKind } from "./core/roster-codec.ts";
 import { releaseVersions, type Versions, versionOf } from "./core/versions.ts";
 import { clusterErrors } from "./errors.ts";
-import { Forwarder } from "./forwarder.ts";
+import { Forwarder, formatWriterName } from "./forwarder.ts";
 import { expectedOf, type Founding, identityOf, raftDirOf } from "./founding.ts";
 import { Guests } from "./guests.ts";
 import { checkEmpty, hasJoinedAgain, isMemberDir } from "./joining.ts";
@@ -453,7 +453,7 @@ function createForwarder(
     clock,
     logger,
     counters: logs.counters,
-    name: `node ${node}.${start}`,
+    name: formatWriterName(node, start),
     version: () => roster.roster.version,
     settings: { ...defaultForwardSettings, waitMs },
   });

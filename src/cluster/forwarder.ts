@@ -209,6 +209,7 @@ export class Forwarder implements ShardFronts {
     try {
       const epoch = await replica.openWriter(name);
       this.#send(replica.number, from, { kind: "opened", token, epoch });
+      await emptyFormerWriters(replica, from);
     } catch (error) {
       // Asked again when the time is up, here or at another leader.
       this.#refused(toError(error));
@@ -280,6 +281,20 @@ export class Forwarder implements ShardFronts {
       this.#plan();
     });
   }
+}
+
+/** For `ForwarderParts.name`. */
+export function formatWriterName(node: number, start: string): string {
+  return `node ${node}.${start}`;
+}
+
+/**
+ * Nobody repeats what earlier starts of a node have sent, and an opening forgets its results. The
+ * latest is left alone: it is the one that runs, where the asking was a late one of an earlier start.
+ */
+function emptyFormerWriters(replica: ShardReplica, node: number): Promise<unknown> {
+  const former = replica.writers.listUsed(formatWriterName(node, "")).slice(0, -1);
+  return Promise.all(former.map((name) => replica.openWriter(name)));
 }
 
 /**

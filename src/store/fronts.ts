@@ -17,6 +17,7 @@ import type {
 } from "./api.ts";
 import type { EvidenceItem } from "./evidence.ts";
 import type { Decided, ShardRequest } from "./verdict.ts";
+import type { WriterTable } from "./writers.ts";
 
 /** What is written to a log shard from outside of it. A log shard is its own front. */
 export interface LogFront {
@@ -61,6 +62,7 @@ export interface ShardReplica {
   sizeError(sizeBytes: number): CodedError | undefined;
   /** Whether requests of this kind are for this layout. */
   takes(kind: ShardRequest["kind"]): boolean;
+  readonly writers: Pick<WriterTable, "listUsed">;
   /** Opens a writer of another node. */
   openWriter(name: string): Promise<number>;
   /** What must be known before these are taken, in the same turn; resolves with what ends it. */

@@ -64,6 +64,10 @@ export class LedLog implements LogReplica {
     return kinds.has(kind);
   }
 
+  get writers(): LogReplica["writers"] {
+    return this.#log.writers;
+  }
+
   openWriter(name: string): Promise<number> {
     return this.#log.openWriter(name);
   }

@@ -291,11 +291,6 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
     return this.writers.resultOf(stamp);
   }
 
-  /** For the logical hash: each writer as text, in order of their names. */
-  writerStates(): string[] {
-    return this.writers.states();
-  }
-
   /** Ends the current generation and begins the next. Resolves when that is checkpointed. */
   rotate(): Promise<void> {
     // One that is under way does not end the generation of what was cooked behind it.

@@ -41,7 +41,7 @@ export async function hashLogShard(log: LogShard, isMoot?: () => boolean): Promi
       }
     }
   }
-  for (const writer of log.writerStates()) add(hash, writer);
+  for (const writer of log.writers.states()) add(hash, writer);
   for (const { name, afterUs, lostTtvs } of sortedByName(log.holds.list)) {
     add(hash, "hold", name, afterUs, lostTtvs);
   }
@@ -61,7 +61,7 @@ export async function hashMapShard(map: MapShard, isMoot?: () => boolean): Promi
     afterKey = page.at(-1)?.key;
     if (!isFullPage(page, pageBounds)) break;
   }
-  for (const writer of map.writerStates()) add(hash, writer);
+  for (const writer of map.writers.states()) add(hash, writer);
   return hash.digest("hex");
 }
 

@@ -29,7 +29,7 @@ type Writer = {
 
 /** Results kept per writer: what may be in flight at once, and so be repeated. */
 export const writerResultsMax = 1_024;
-/** Writers per shard; a site needs one per shard, timers one each. */
+/** Writers per shard; each start of a node needs one, timers one each. */
 export const writersMax = 10_000;
 /** A writer idle for so long in commit time makes room for new ones when the table is full. */
 export const writerIdleUsMax = 24 * 60 * 60 * 1_000_000;
@@ -137,6 +137,14 @@ export class WriterTable {
   resultOf(stamp: WriterStamp): number | undefined {
     const writer = this.#writers.get(stamp.name);
     return writer?.epoch === stamp.epoch ? writer.results.get(stamp.sequence) : undefined;
+  }
+
+  /** Names that begin so and have results, in the order of their openings. */
+  listUsed(prefix: string): string[] {
+    return [...this.#writers]
+      .filter(([name, { results }]) => results.size > 0 && name.startsWith(prefix))
+      .sort(([, one], [, other]) => one.epoch - other.epoch)
+      .map(([name]) => name);
   }
 
   /** The entry of a stamp will never be applied: those who repeated it are told. */

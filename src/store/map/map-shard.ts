@@ -184,9 +184,8 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     return this.shard.sizeError(sizeBytes);
   }
 
-  /** For the logical hash. */
-  writerStates(): string[] {
-    return this.#writers.states();
+  get writers(): WriterTable {
+    return this.#writers;
   }
 
   async get(key: string): Promise<MapEntry | undefined> {
