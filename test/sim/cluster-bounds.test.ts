@@ -1,4 +1,4 @@
-// What a member keeps and does for a message grows neither with its past nor with who is idle.
+// What a member keeps does not grow with the past of its cluster.
 
 import { expect, onTestFinished, test, vi } from "vitest";
 import { WriterTable } from "../../src/store/writers.ts";

@@ -9,7 +9,7 @@
 // - What waits for a member is bounded by its seat, and goes back when the member takes nothing.
 // - A slot that an ack frees is not for the desk of that message: the member says whose turn it is.
 
-import { SlimMap } from "../../base/index.ts";
+import { SlimMap, SlimSet } from "../../base/index.ts";
 import type { Subscription } from "../api.ts";
 import type { SessionContext } from "../context.ts";
 import { type Choice, chooseDelivery, isExpired } from "../core/choose.ts";
@@ -53,6 +53,8 @@ export class Desk implements MemberGroup {
   readonly #parts: DeskParts;
   readonly #seats = new Map<number, Seat>();
   readonly #seatsByMember = new SlimMap<Member, Seat>();
+  /** All that are full or have deals waiting: a message costs nothing for the others. */
+  readonly #unsettled = new SlimSet<Seat>();
   readonly #hands = new SlimMap<string, Hand>();
   #dealer: { readonly node: number; readonly epoch: number } | undefined;
   #fates = new Map<string, Fate>();
@@ -146,6 +148,7 @@ export class Desk implements MemberGroup {
   #unseat(seat: Seat): void {
     this.#seats.delete(seat.number);
     this.#seatsByMember.delete(seat.member);
+    this.#unsettled.delete(seat);
     this.#giveBack(seat);
   }
 
@@ -179,9 +182,12 @@ export class Desk implements MemberGroup {
     for (const deal of deals) {
       const seat = this.#seats.get(deal.seat);
       if (seat === undefined || seat.isFull) this.#fates.set(deal.ticket, "unsent");
-      else if (seat.waiting.push(deal) === 1) seat.sinceMs = this.#nowMs();
+      else if (seat.waiting.push(deal) === 1) {
+        seat.sinceMs = this.#nowMs();
+        this.#unsettled.add(seat);
+      }
     }
-    for (const seat of this.#seats.values()) this.#serve(seat);
+    for (const seat of this.#unsettled.values()) this.#serve(seat);
     const seats = this.#seatsChanged ? [...this.#seats.values()].map(wordOf) : undefined;
     const fates = this.#fates;
     this.#fates = new Map();
@@ -212,7 +218,7 @@ export class Desk implements MemberGroup {
   /** A few times a second. True: it needs no further look until it stirs. */
   look(): boolean {
     let isAtRest = !this.hasNews;
-    for (const seat of this.#seats.values()) {
+    for (const seat of this.#unsettled.values()) {
       if (seat.isFull || seat.waiting.length > 0) isAtRest = false;
       if (seat.waiting.length === 0 || this.#nowMs() - seat.sinceMs < stalledMsMax) continue;
       seat.isFull = true;
@@ -251,7 +257,7 @@ export class Desk implements MemberGroup {
     this.#isPlanned = true;
     this.#parts.context.clock.soon(() => {
       const isTold = !this.#seatsChanged;
-      for (const seat of this.#seats.values()) {
+      for (const seat of this.#unsettled.values()) {
         this.#serve(seat);
         if (!seat.isFull || !isTold || !seat.member.hasRoom) continue;
         seat.isFull = false;
@@ -289,6 +295,7 @@ export class Desk implements MemberGroup {
       if (!this.#seats.has(seat.number)) this.#giveBack(seat);
       return;
     }
+    if (!seat.isFull) this.#unsettled.delete(seat);
   }
 
   /** False: the member has no room now. */
