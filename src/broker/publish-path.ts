@@ -386,7 +386,7 @@ export class PublishPath implements WillPublisher {
       throw brokerErrors.publishDenied({ clientId, topic: JSON.stringify(topic) });
     }
     const allowed = await this.#hooked(will, Object.freeze({ clientId, user, remote: "" }));
-    const stamp = await mark?.stampFor(allowed.topic);
+    const stamp = await mark?.stampFor(allowed.topic, this.isWanted(allowed.topic, allowed.qos));
     await this.#publishWhole(this.#wholeOf(allowed, clientId), stamp, mark?.isOwed);
   }
 

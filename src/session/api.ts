@@ -143,12 +143,15 @@ export interface LiveTarget {
   deliverRun?(run: MessageRun, subscriptions: readonly Subscription[]): number;
 }
 
-/** What lets the will of a durable session go out once, whoever tries and however often. */
+/** What lets a will go out once, whoever tries and however often. */
 export interface WillMark {
   /** By an earlier attempt, of any process. */
   hasGoneOut(): Promise<boolean>;
-  /** What it is appended under. `topic`: as it is published, which decides where its writer is. */
-  stampFor(topic: string): Promise<WriterStamp>;
+  /**
+   * What it is appended under. `topic`: as it is published, which decides where its writer is.
+   * A will that lives in memory has a stamp only where it `isWanted` by somebody durable.
+   */
+  stampFor(topic: string, isWanted: boolean): Promise<WriterStamp | undefined>;
   /** Where another node may publish it too: see `Retained.putIf`. */
   readonly isOwed: (() => Promise<boolean>) | undefined;
 }
@@ -158,7 +161,7 @@ export interface WillPublisher {
   /**
    * Runs the whole publish path (rights, retained, store, fan-out). Resolves when durable. A
    * rejection of kind `invalid` drops the will for good; after any other it is tried again. Called
-   * before `connect` resolves too: it must not wait for that connection. With a `mark` the will is
+   * before `connect` resolves too: it must not wait for that connection. With a stamp the will is
    * appended, whether somebody durable wants it or not; nothing is done when it has gone out.
    */
   publishWill(

@@ -14,7 +14,7 @@ import { isCodedError } from "../base/index.ts";
 import type { MapEntry, MapWrite, Store, WriterStamp } from "../store/index.ts";
 import type { ConnectRequest, Will, WillMark } from "./api.ts";
 import type { SessionContext } from "./context.ts";
-import { decodeFire, encodeFire, type FireRecord } from "./core/records.ts";
+import { decodeFire, encodeFire, type FireRecord, type Owner } from "./core/records.ts";
 import { sessionErrors } from "./errors.ts";
 import { firePrefix, sessionKeys } from "./keys.ts";
 import { Lanes } from "./lanes.ts";
@@ -31,6 +31,8 @@ export type MarkedWill = {
   readonly record: { -readonly [K in keyof FireRecord]: FireRecord[K] };
   /** Undefined: not stored. Names the writer too. */
   readonly key: string | undefined;
+  /** Names the writer of one that is not stored, once it has needed one. */
+  writerName?: string;
   attempts: number;
   /** Its failure is in the log. The attempt behind a fenced one may be the first that fails. */
   isLogged?: boolean;
@@ -53,6 +55,7 @@ export class WillFirer {
   readonly #timed = new Set<string>();
   /** How many wills without a mark are not over, by client id. */
   readonly #unstored = new Map<string, number>();
+  #writerCount = 0;
   #stopped = false;
 
   constructor(context: SessionContext, turnstile: Turnstile) {
@@ -292,8 +295,8 @@ export class WillFirer {
 
   #markOf(marked: MarkedWill): WillMark | undefined {
     const { key, record } = marked;
-    if (key === undefined) return undefined;
     const { store, owner } = this.#context;
+    if (key === undefined) return owner && this.#markInMemory(marked, owner);
     const stamp = (): WriterStamp => ({ name: key, epoch: record.writerEpoch, sequence: 1 });
     return {
       // Whoever opened the writer may have published it, and by other routes than those known here.
@@ -306,6 +309,25 @@ export class WillFirer {
         return stamp();
       },
       isOwed: owner && (() => this.#isMarked(record.clientId, key)),
+    };
+  }
+
+  /** An append of unknown fate may still land, beside that of each further attempt. */
+  #markInMemory(marked: MarkedWill, { node, start }: Owner): WillMark {
+    const { record } = marked;
+    return {
+      // Nobody else has it, and no attempt that failed has sent it to who is connected.
+      hasGoneOut: async () => false,
+      stampFor: async (topic, isWanted) => {
+        // Who is connected hears of it also without room or a majority.
+        if (!isWanted) return undefined;
+        marked.writerName ??= `will ${node}.${start} ${++this.#writerCount}`;
+        const name = marked.writerName;
+        record.writerEpoch ||= await this.#context.store.openWriter(name, record.clientId, topic);
+        marked.writerTopic = topic;
+        return { name, epoch: record.writerEpoch, sequence: 1 };
+      },
+      isOwed: undefined,
     };
   }
 
@@ -356,9 +378,11 @@ export class WillFirer {
     });
   }
 
-  async #unmark({ key, record, writerTopic, attempts }: MarkedWill): Promise<void> {
+  async #unmark(marked: MarkedWill): Promise<void> {
+    const { key, record, writerName, writerTopic } = marked;
+    if (writerName !== undefined) this.#closeWriter(marked, writerName);
     if (key === undefined) return;
-    const { store, logger, counters } = this.#context;
+    const { logger } = this.#context;
     const { clientId, writerEpoch } = record;
     try {
       await this.#writer(clientId).write(() => ({ writes: [deleteKey(key)], guards: [] }));
@@ -367,11 +391,15 @@ export class WillFirer {
       logger.warn("session.will_unmark_failed", { clientId, error });
       return;
     }
-    if (writerEpoch === 0 && writerTopic === undefined) return;
+    if (writerEpoch !== 0 || writerTopic !== undefined) this.#closeWriter(marked, key);
+  }
+
+  #closeWriter({ record, writerTopic, attempts }: MarkedWill, name: string): void {
+    const { store, counters } = this.#context;
     // An earlier attempt, here or elsewhere, may have gone by other routes and hooks.
     const topic = attempts === 1 ? writerTopic : undefined;
     // Nobody waits for it: what is left goes when the table of writers is full.
-    store.closeWriter(key, clientId, topic).catch(() => {
+    store.closeWriter(name, record.clientId, topic).catch(() => {
       counters.willWritersLeft++;
     });
   }

@@ -178,3 +178,19 @@ test.each(["its node", "another"])(
     expect(late.payloads("state/one")).toEqual(["here"]);
   },
 );
+
+test("a will without a row that waits out a cut is stored once, and sent once", async () => {
+  const { home, other, seen, clock } = await start("rowless");
+  const durable = await SimClient.connect(other, "durable");
+  await durable.ask(subscribePacket("state/#", 1), "suback");
+  await clock.advance(500);
+  const mend = cluster.cut(home);
+  await clock.advance(5_000);
+  const will = { topic: "state/one", payload: Buffer.from("gone"), properties: {} };
+  const how = { ...clean, will: { ...will, qos: 1, retain: false } } as const;
+  (await SimClient.connect(home, "one", how)).drop();
+  await clock.advance(60_000);
+  mend();
+  await clock.advance(60_000);
+  expect([durable.payloads("state/one"), seen()]).toEqual([["gone"], ["gone"]]);
+});

@@ -228,7 +228,7 @@ export class World implements WillPublisher {
     mark: WillMark | undefined,
   ): Promise<void> {
     if (await mark?.hasGoneOut()) return;
-    const writer = await mark?.stampFor(will.topic);
+    const writer = await mark?.stampFor(will.topic, true);
     await this.holdWills;
     if (this.failWills !== undefined) throw this.failWills;
     this.wills.push(`${clientId} ${will.topic} ${will.frame.toString()}${user ? ` ${user}` : ""}`);
