@@ -12,7 +12,7 @@ const idMax = 65_535;
 /** Far from the ids that Aedes gives next, and prime to `idMax`. */
 const idStride = 20_011;
 
-/** Each try is a read. Aedes keeps no window, so all ids may be taken: then its choice stands. */
+/** Each try is a read. Aedes keeps no window, so all ids may be taken. */
 const triesMax = 16;
 
 /** Nobody else is offered the id until `end`, which is due when its write has ended. */
@@ -35,8 +35,8 @@ export class MessageIds {
     return found === undefined ? undefined : decodeNumber(key, found.value);
   }
 
-  /** The wanted id, or another where a packet has it. */
-  async claim(client: string, wanted: number): Promise<IdClaim> {
+  /** The wanted id, or another where a packet has it. Undefined: none was found free. */
+  async claim(client: string, wanted: number): Promise<IdClaim | undefined> {
     for (let tries = 0; tries < triesMax; tries++) {
       const messageId = ((wanted - 1 + tries * idStride) % idMax) + 1;
       const key = this.#state.keys.sent(client, messageId);
@@ -50,25 +50,22 @@ export class MessageIds {
       }
       if (isFree) return { messageId, end: () => void this.#claimed.delete(key) };
     }
-    return { messageId: wanted, end: () => undefined };
+    return undefined;
   }
 
-  /**
-   * Where two packets have one id after all, it stays with the one that it names: the next answer is
-   * for that. The other gets it when it is sent again, or no answer would ever end it.
-   */
+  /** Where two packets are given one id after all, it names the newer one. */
   async move(
     client: string,
     { before, after }: { before: number | undefined; after: number | undefined },
     order: number,
     writes: MapWrite[],
   ): Promise<void> {
+    if (before === after) return;
     const { keys } = this.#state;
-    const isGivenUp = before !== undefined && before !== after;
-    if (isGivenUp && (await this.readOrder(client, before)) === order) {
+    if (before !== undefined && (await this.readOrder(client, before)) === order) {
       writes.push({ key: keys.sent(client, before), value: undefined });
     }
-    if (after !== undefined && (await this.readOrder(client, after)) === undefined) {
+    if (after !== undefined) {
       writes.push({ key: keys.sent(client, after), value: encodeNumber(order) });
     }
   }

@@ -4,7 +4,8 @@
 // Invariants: an entry and its body come and go in one entry of the log; changes of one packet
 // happen one after the other, changes of different packets side by side. A client gets one copy
 // however many of its subscriptions match; a connection is sent a packet once, and a packet keeps
-// the id under which it was first sent.
+// the id under which it was first sent. Where none is free it goes under Aedes's choice, which is
+// not noted: the answer to that is for the packet that has the id, and this one comes again.
 
 import { createLru, isCodedError, type Logger } from "../base/index.ts";
 import { type MapWrite, mapKeyError } from "../store/index.ts";
@@ -180,11 +181,12 @@ export class Queues {
       const { firstNumber } = this.#state;
       const found = isOwn ? await this.#orderByName(client, packet, firstNumber) : known;
       claim = await this.#ids.claim(client, packet.messageId ?? 1);
-      packet.messageId = claim.messageId;
+      const freeId = claim?.messageId;
+      packet.messageId = freeId ?? packet.messageId;
       await turn.before;
       const order = found ?? (offer.queued === undefined ? undefined : await offer.queued);
       if (order === undefined) {
-        offer.queued = this.restore(client, packet, sent);
+        offer.queued = this.restore(client, { ...packet, messageId: freeId }, sent);
         turn.begun();
         return await offer.queued;
       }
@@ -192,9 +194,13 @@ export class Queues {
         const entry = await this.#entryAt(client, order);
         if (entry === undefined || sent.has(order)) return undefined;
         sent.add(order);
-        packet.messageId = entry.messageId ?? packet.messageId;
+        // What another persistence had queued may have one id twice.
+        const hasId = (await this.#ids.readOrder(client, entry.messageId)) === order;
+        const messageId = hasId ? entry.messageId : freeId;
+        packet.messageId = messageId ?? packet.messageId;
         if (entry.kind === "release") Object.assign(packet, asRelease);
-        await this.#change(client, order, entry, packet, turn);
+        const noted = { ...entry, messageId: hasId ? messageId : undefined };
+        await this.#change(client, order, noted, { ...packet, messageId }, turn);
         return order;
       });
     } finally {

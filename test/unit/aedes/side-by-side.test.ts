@@ -167,3 +167,36 @@ test("a message that Aedes drops in the place of sending it takes no other of it
   await host.persistence.outgoingClearMessageId(connection, packet);
   expect(await queued()).toEqual(before);
 });
+
+test("a message of another Aedes takes no id from one that is unanswered", async () => {
+  const connection = connectionOf();
+  const ids = await sendUntilAnIdRepeats(connection);
+  await send(connection, { ...packetOf("foreign", 0), brokerId: "c", brokerCounter: 1 });
+  await host.persistence.outgoingClearMessageId(connection, { messageId: 1 });
+  expect((await queued()).slice(-2)).toEqual([`${ids.length - 1}`, "foreign"]);
+});
+
+test("the answer to a message that comes again ends no newer one that has its id by now", async () => {
+  const { persistence } = host;
+  const first = connectionOf();
+  for (const messageId of await sendUntilAnIdRepeats(first)) {
+    await persistence.outgoingClearMessageId(first, { messageId });
+  }
+  await send(first, { ...packetOf("newer", 0), brokerId: "c", brokerCounter: 1 });
+  const next = connectionOf();
+  const [older] = await persistence.outgoingStream(next).toArray();
+  await persistence.outgoingClearMessageId(next, { messageId: await send(next, older) });
+  expect(await queued()).toEqual(["newer"]);
+});
+
+test("two messages that another persistence had under one id are both ended by their answers", async () => {
+  const { persistence } = host;
+  for (const text of ["older", "newer"]) await persistence.restoreQueued("away", packetOf(text, 1));
+  const connection = connectionOf();
+  const ids: number[] = [];
+  for await (const packet of persistence.outgoingStream(connection)) {
+    ids.push(await send(connection, packet));
+  }
+  for (const messageId of ids) await persistence.outgoingClearMessageId(connection, { messageId });
+  expect(await keys()).toEqual([]);
+});
