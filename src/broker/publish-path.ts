@@ -387,7 +387,7 @@ export class PublishPath implements WillPublisher {
     }
     const allowed = await this.#hooked(will, Object.freeze({ clientId, user, remote: "" }));
     const stamp = await mark?.stampFor(allowed.topic, this.isWanted(allowed.topic, allowed.qos));
-    await this.#publishWhole(this.#wholeOf(allowed, clientId), stamp, mark?.isOwed);
+    await this.#publishWhole(this.#wholeOf(allowed, clientId), stamp, mark);
   }
 
   /** A will is asked for when it is published: hooks of today decide. */
@@ -442,7 +442,7 @@ export class PublishPath implements WillPublisher {
   async #publishWhole(
     { message, isEmpty }: WholeMessage,
     stamp: WriterStamp | undefined,
-    isOwed?: () => Promise<boolean>,
+    mark?: WillMark,
   ): Promise<void> {
     const { topic } = message;
     const wanted = this.planOf(message, isEmpty, undefined);
@@ -454,11 +454,11 @@ export class PublishPath implements WillPublisher {
     const refusal = plan === undecided ? undefined : this.refusalOf(topic, plan);
     if (refusal !== undefined) throw refusal;
     // Nobody's session: a will comes when that is over.
-    const retained = this.#parts.retained();
+    const [retained, isOwed] = [this.#parts.retained(), mark?.isOwed];
     const put: Retained["put"] = (...all) =>
       isOwed === undefined ? retained.put(...all) : retained.putIf(isOwed, ...all);
     await new Promise<void>((resolve, reject) => {
-      this.#recordWhole(message, plan, put, (error, decided) => {
+      this.#recordWhole(message, plan, { put, mark }, (error, decided) => {
         if (error !== undefined) {
           reject(error);
           return;
@@ -474,8 +474,8 @@ export class PublishPath implements WillPublisher {
   #recordWhole(
     message: Message,
     plan: PublishPlan,
-    put: Retained["put"],
-    done: (error: CodedError | undefined, plan: PublishPlan) => void,
+    { put, mark }: { put: Retained["put"]; mark: WillMark | undefined },
+    done: (error: unknown, plan: PublishPlan) => void,
   ): void {
     // Where other nodes put too, also at QoS 0.
     const isGuarded = this.isShared && plan.retained !== undefined;
@@ -487,8 +487,15 @@ export class PublishPath implements WillPublisher {
     }
     const decided = (error: CodedError | undefined, rest: PublishPlan): void => {
       const { append } = rest;
-      if (error !== undefined || append === undefined) done(error, rest);
-      else this.append(message, append, (failure) => done(failure, rest));
+      const end = (failure: unknown): void => done(failure, rest);
+      if (error !== undefined || append === undefined) return end(error);
+      const needsNoStamp = mark === undefined || append.writer !== undefined;
+      if (needsNoStamp) return this.append(message, append, end);
+      // A will that has turned out to be wanted.
+      mark
+        .stampFor(message.topic, true)
+        .then((writer) => this.append(message, { ...append, ...(writer && { writer }) }, end))
+        .catch(end);
     };
     this.decide(message, plan, decided, put);
   }

@@ -315,15 +315,18 @@ export class WillFirer {
   /** An append of unknown fate may still land, beside that of each further attempt. */
   #markInMemory(marked: MarkedWill, { node, start }: Owner): WillMark {
     const { record } = marked;
+    const { store } = this.#context;
     return {
       // Nobody else has it, and no attempt that failed has sent it to who is connected.
       hasGoneOut: async () => false,
       stampFor: async (topic, isWanted) => {
         // Who is connected hears of it also without room or a majority.
         if (!isWanted) return undefined;
+        // An opening that waits out a cut lands behind the last attempt, and nobody closes it.
+        if (record.writerEpoch === 0) await store.barrier(store.shardOf(topic, record.clientId));
         marked.writerName ??= `will ${node}.${start} ${++this.#writerCount}`;
         const name = marked.writerName;
-        record.writerEpoch ||= await this.#context.store.openWriter(name, record.clientId, topic);
+        record.writerEpoch ||= await store.openWriter(name, record.clientId, topic);
         marked.writerTopic = topic;
         return { name, epoch: record.writerEpoch, sequence: 1 };
       },

@@ -194,3 +194,23 @@ test("a will without a row that waits out a cut is stored once, and sent once", 
   await clock.advance(60_000);
   expect([durable.payloads("state/one"), seen()]).toEqual([["gone"], ["gone"]]);
 });
+
+test("a will without a row that turns out to be wanted behind a cut is stored once", async () => {
+  const { home, other, clock } = await start("wanted late");
+  let mend = cluster.cut(home);
+  await clock.advance(5_000);
+  const durable = await SimClient.connect(other, "durable");
+  await durable.ask(subscribePacket("state/#", 1), "suback");
+  const will = { topic: "state/one", payload: Buffer.from("gone"), properties: {} };
+  const how = { ...clean, will: { ...will, qos: 1, retain: false } } as const;
+  (await SimClient.connect(home, "one", how)).drop();
+  await clock.advance(100);
+  const append = vi.spyOn(home.parts!.store, "append");
+  mend();
+  await clock.runUntil(() => append.mock.calls.length > 0);
+  mend = cluster.cut(home);
+  await clock.advance(20_000);
+  mend();
+  await clock.advance(30_000);
+  expect(durable.payloads("state/one")).toEqual(["gone"]);
+});
