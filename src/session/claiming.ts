@@ -173,6 +173,11 @@ export class Claiming {
       try {
         return await this.#writer(clientId).write(() => built);
       } catch (error) {
+        if (attempt > 1 && isCodedError(error, "STORE_GUARD_FAILED")) {
+          // It may have met an earlier attempt: a barrier does not wait for what is on its way.
+          const madeUs = await this.#madeAtUs(clientId, built);
+          if (madeUs !== undefined) return madeUs;
+        }
         if (!isCodedError(error, "STORE_FATE_UNKNOWN") || attempt === attemptsMax) throw error;
         this.#parts.context.counters.claimsUnknown++;
         const madeUs = await this.#madeAtUs(clientId, built);
@@ -181,7 +186,7 @@ export class Claiming {
     }
   }
 
-  /** Undefined: it has not happened. No other claim writes the same: reservations name a moment. */
+  /** Undefined: it has not happened yet. No other claim writes the same: reservations name a moment. */
   async #madeAtUs(clientId: string, { writes }: BuiltWrites): Promise<number | undefined> {
     const shard = this.#parts.context.store.state(clientId);
     await shard.barrier();

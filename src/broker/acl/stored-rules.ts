@@ -81,6 +81,10 @@ export class StoredRules {
       throw brokerErrors.rulesInvalid({ what: "rules", line: 0, reason: "larger than 1 MiB" });
     }
     parseRuleFile(text);
-    await this.#meta.transact(async (tx) => tx.put(key, value));
+    await this.#meta.transact(async (tx) => {
+      // Read, so that a commit of unknown fate that lands late undoes no later change.
+      await tx.get(key);
+      tx.put(key, value);
+    });
   }
 }

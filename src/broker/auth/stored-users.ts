@@ -111,6 +111,8 @@ export class StoredUsers implements Users {
   async #write(key: string, value: Buffer | undefined, expect: UserExpectation | undefined) {
     try {
       await this.#meta.transact(async (tx) => {
+        // Read, so that a commit of unknown fate that lands late undoes no later change.
+        await tx.get(key);
         if (expect === "known") tx.assertPresent(key);
         if (expect === "new") tx.assertAbsent(key);
         if (value === undefined) tx.delete(key);

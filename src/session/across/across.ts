@@ -12,7 +12,7 @@
 // A node by itself has none of this.
 
 import { isCodedError } from "../../base/index.ts";
-import type { MapShard } from "../../store/index.ts";
+import type { MapShard, MapWrite } from "../../store/index.ts";
 import type { ConnectOutcome, ConnectRequest, DetachCause } from "../api.ts";
 import type { Claiming } from "../claiming.ts";
 import type { Closing } from "../closing.ts";
@@ -220,18 +220,7 @@ export class Across {
   /** Retained messages that the former owner has under way are put no more, in whatever shard. */
   async #fencePuts(clientId: string): Promise<void> {
     const write = { key: fenceKey(clientId), value: Uint8Array.of(1) };
-    const fencing = this.#parts.context.store.stateShards.map(
-      (shard) =>
-        new Promise<void>((resolve, reject) => {
-          shard.write(
-            [write],
-            [],
-            (error) => (error === undefined ? resolve() : reject(error)),
-            "admitted",
-          );
-        }),
-    );
-    await Promise.all(fencing);
+    await Promise.all(this.#parts.context.store.stateShards.map((one) => writeTo(one, [write])));
   }
 
   /** What the retained puts of a client wait for; undefined where they need not. */
@@ -459,7 +448,11 @@ export class Across {
   #closeIfLeft(clientId: string): void {
     if (this.#failed.has(clientId)) return;
     this.#failed.add(clientId);
-    this.#lookLater(clientId, async (stored) => {
+    const { context, attached } = this.#parts;
+    this.#lookLater(clientId, async () => {
+      // Its claim may still be on its way. A barrier passes that; a write of this node does not.
+      await writeTo(context.store.state(clientId), []);
+      const stored = attached.has(clientId) ? undefined : await this.#read(clientId);
       this.#failed.delete(clientId);
       if (stored === undefined || stored.closed !== undefined) return;
       // Not at once: it may be a later connection's, which has just left for another node.
@@ -536,6 +529,12 @@ export class Across {
     const { node, start } = this.#parts.nodes;
     return owner?.node === node && owner.start === start;
   }
+}
+
+function writeTo(shard: MapShard, writes: readonly MapWrite[]): Promise<void> {
+  return new Promise((resolve, reject) => {
+    shard.write(writes, [], (error) => (error ? reject(error) : resolve()), "admitted");
+  });
 }
 
 function overtaken(coming: Coming): Promise<undefined> {
