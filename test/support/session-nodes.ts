@@ -390,7 +390,7 @@ export class SessionNode implements SessionNodes {
     mark: WillMark | undefined,
   ): Promise<void> {
     if (await mark?.hasGoneOut()) return;
-    const stamp = await mark?.stampFor(will.topic, true);
+    const stamp = await mark?.stampFor(will.topic, false);
     if (!isNow()) return new Promise(() => undefined);
     const line = `${clientId} ${will.topic} ${will.frame.toString()}`;
     if (stamp === undefined) {
