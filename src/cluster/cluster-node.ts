@@ -48,6 +48,7 @@ import { AgreedClock } from "./agreed-clock.ts";
 import { Board } from "./board.ts";
 import { catchUpAll } from "./catching-up.ts";
 import { Controller } from "./controller.ts";
+import { Flaps } from "./core/flaps.ts";
 import { defaultForwardSettings } from "./core/forward-queue.ts";
 import type { KeepSettings } from "./core/kept-log.ts";
 import { copyRateOf } from "./core/moves.ts";
@@ -271,7 +272,9 @@ async function openInto(
   let isOpen = false;
   const isLog = (shard: number): boolean => spread.isLog(shard);
   const isHung = (): boolean => isOpen && store.operator.isHung();
-  const shards = { isGone, isLog, isHung, isOpen: () => isOpen, board };
+  const flaps = new Flaps();
+  const isFlapping = (peer: number): boolean => flaps.has(peer, clock.elapsedMs());
+  const shards = { isGone, isLog, isHung, isFlapping, isOpen: () => isOpen, board };
   const controller = new Controller({ host, roster, clock, logger, founding, ...shards });
   closer.defer(() => controller.close());
   components.onPhase?.("waiting for a majority of the cluster");
@@ -283,6 +286,7 @@ async function openInto(
   await makeFolder(disk, joinPath(dir, "db"));
   const channel = createChannel({ node, start, host, machine, logs }, components);
   closer.defer(() => channel.close());
+  watchFlaps(flaps, { channel, machine }, components);
   const forwarder = createForwarder(settings, { node, start, logs, roster }, components);
   replicas = new ShardGroups({ host, log, logs, roster, forwarder, board, clock });
   const store = closer.own(
@@ -336,6 +340,20 @@ async function openInto(
     close,
     [Symbol.asyncDispose]: close,
   };
+}
+
+function watchFlaps(
+  flaps: Flaps,
+  { channel, machine }: { readonly channel: MemberChannel; readonly machine: RosterMachine },
+  { clock, logger }: ClusterNodeComponents,
+): void {
+  channel.onPeersChanged((node, isReached) => {
+    const start = channel.startOf(node);
+    if (!isReached) flaps.lost(node, clock.elapsedMs());
+    else if (start !== undefined && flaps.reached(node, start, clock.elapsedMs())) {
+      logger.warn("cluster.link_flaps", { node, peer: machine.roster.sites.get(node)?.name ?? "" });
+    }
+  });
 }
 
 function watchersOf({ syncTimes, onFull }: ClusterNodeComponents) {

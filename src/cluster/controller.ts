@@ -69,6 +69,8 @@ export type ControllerParts = {
   readonly isOpen: () => boolean;
   /** Slabs here hang: meanwhile this node leads nothing that another can. */
   readonly isHung?: () => boolean;
+  /** The link to it comes and goes: it would soon lose what it is handed, and all would wait. */
+  readonly isFlapping: (node: NodeId) => boolean;
   readonly board: Board;
   readonly settings?: ControllerSettings;
 };
@@ -140,6 +142,10 @@ export class Controller {
 
   #shunsLead(): boolean {
     return this.#isDraining || this.#parts.isHung?.() === true;
+  }
+
+  #mustHandOver(): boolean {
+    return this.#shunsLead() || this.#isEvacuating(this.#parts.roster.group.node);
   }
 
   #plan(): void {
@@ -306,7 +312,7 @@ export class Controller {
   #handOver(): void {
     const { host, roster, clock, board } = this.#parts;
     const own = roster.group.node;
-    const drains = this.#shunsLead() || this.#isEvacuating(own);
+    const drains = this.#mustHandOver();
     // Counts do not show it yet: on slow disks all groups would go, and come back, for ever.
     if (!drains && this.#awaitsHeir(own)) return;
     const counts = new Map<NodeId, number>();
@@ -332,7 +338,9 @@ export class Controller {
     const heirs = [...caughtUp].filter(
       (node) => group?.isAnswering(node) && !this.#isEvacuating(node) && !roster.isDraining(node),
     );
-    return { shard: status.group, wanted, caughtUp: new Set(heirs) };
+    const steady = heirs.filter((node) => !this.#parts.isFlapping(node));
+    const takesAny = this.#mustHandOver() && !steady.some((node) => wanted.includes(node));
+    return { shard: status.group, wanted, caughtUp: new Set(takesAny ? heirs : steady) };
   }
 
   #awaitsHeir(own: NodeId): boolean {
