@@ -29,8 +29,13 @@ const isJudged = messages >= messagesMin;
 const isSurvivalJudged = messages >= 1_000_000;
 const collector = fileURLToPath(new URL("support/collect-on-signal.cjs", import.meta.url));
 
-const four = ["-P", "4", "-S", "4", "-w", "100", "-t", "%RUN/%i", "-f", "%RUN/%i"];
-const kept = ["-q", "1", "-P", "4", "-S", "3", "-w", "100", "-t", "%RUN/%i", "-f", "%RUN/#"];
+const pairs = ["-P", "4", "-S", "4", "-w", "100"];
+const away = ["-q", "1", "-P", "4", "-S", "3", "-w", "100", "-f", "%RUN/#"];
+const random = ["-t", "%RUN/%i/%r", "-R", "1000"];
+const four = [...pairs, "-t", "%RUN/%i", "-f", "%RUN/%i"];
+const fourRandom = [...pairs, ...random, "-f", "%RUN/%i/#"];
+const kept = [...away, "-t", "%RUN/%i"];
+const keptRandom = [...away, ...random];
 const fanout = ["fanout", "-q", "1", "-S", "100", "-w", "20", "-t", "%RUN/x", "-f", "%RUN/#"];
 const sessionAway = ["connect", "-c", "0", "-S", "1", "-f", "+/x"];
 
@@ -49,6 +54,15 @@ const scenarios = [
   { name: "store", args: ["store", ...kept], next: ["replay", ...kept], bytesMax: 280 },
   { name: "durable", args: ["pubsub", "-q", "1", "-c", "0", ...four], bytesMax: 300 },
   { name: "replay", of: "store", fan: 3, bytesMax: 58 },
+  { name: "qos1-random", args: ["pubsub", "-q", "1", ...fourRandom], bytesMax: 40 },
+  {
+    name: "store-random",
+    args: ["store", ...keptRandom],
+    next: ["replay", ...keptRandom],
+    bytesMax: 320,
+  },
+  { name: "durable-random", args: ["pubsub", "-q", "1", "-c", "0", ...fourRandom], bytesMax: 360 },
+  { name: "replay-random", of: "store-random", fan: 3, bytesMax: 80 },
   {
     name: "qos2",
     args: ["pubsub", "-q", "2", "-c", "0", ...four],

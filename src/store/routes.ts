@@ -1,30 +1,21 @@
 // Which database a topic belongs to. Databases name topic filters; of all that match a topic the
 // most specific one wins: compared level by level, a word is before "+", "+" before "#". Of two
 // equal ones the older database keeps the topic. What nobody names belongs to `messages`.
+//
+// No topic is remembered: the walk ends where the filters do, and costs the same however many
+// topics there are.
 
-import {
-  FilterTrie,
-  parseTopicFilter,
-  rememberedTopicMax,
-  type TopicFilter,
-} from "../topic/index.ts";
+import { FilterTrie, parseTopicFilter, type TopicFilter } from "../topic/index.ts";
 
 type Route = { readonly filter: TopicFilter; readonly database: string; readonly age: number };
 
-/** Topics whose route is remembered; all are forgotten when one more comes. */
-const knownTopicsMax = 10_000;
 export const defaultDatabase = "messages";
 
 export class Routes {
-  readonly #trie = new FilterTrie<Route>();
   readonly #routes = new Map<string, Route[]>();
-  readonly #known = new Map<string, string>();
+  /** Made when it is first asked behind a change. */
+  #trie: FilterTrie<Route> | undefined;
   #ages = 0;
-
-  /** Topics whose route is remembered. */
-  get knownCount(): number {
-    return this.#known.size;
-  }
 
   /** In place of the filters that it had; a lower `age` is older. REQUIRES: they parse. */
   set(database: string, filters: readonly string[], age = this.#ages++): void {
@@ -32,14 +23,12 @@ export class Routes {
     const routes = filters.map((text): Route => {
       return { filter: parseTopicFilter(text), database, age };
     });
-    for (const route of routes) this.#trie.add(route.filter, route);
     if (routes.length > 0) this.#routes.set(database, routes);
   }
 
   remove(database: string): void {
-    for (const route of this.#routes.get(database) ?? []) this.#trie.remove(route.filter, route);
     this.#routes.delete(database);
-    this.#known.clear();
+    this.#trie = undefined;
   }
 
   /** All of these topics belong to one database. */
@@ -53,27 +42,33 @@ export class Routes {
 
   databaseOf(topic: string): string {
     if (this.#routes.size === 0) return defaultDatabase;
-    const known = this.#known.get(topic);
-    if (known !== undefined) return known;
-    let best: Route | undefined;
-    this.#trie.match(topic, (route) => {
-      if (best === undefined || isBefore(route, best)) best = route;
-    });
-    const database = best?.database ?? defaultDatabase;
-    if (topic.length > rememberedTopicMax) return database;
-    if (this.#known.size >= knownTopicsMax) this.#known.clear();
-    this.#known.set(topic, database);
-    return database;
+    this.#trie ??= trieOf([...this.#routes.values()].flat());
+    return this.#trie.foldMarks(topic, undefined, better)?.database ?? defaultDatabase;
   }
 }
 
+/** A filter has one value, which so is its mark: the oldest of its routes. */
+function trieOf(routes: readonly Route[]): FilterTrie<Route> {
+  const trie = new FilterTrie<Route>();
+  for (const route of routes.toSorted((one, other) => one.age - other.age)) {
+    if (trie.countOf(route.filter) === 0) trie.add(route.filter, route);
+  }
+  return trie;
+}
+
+function better(best: Route | undefined, mark: unknown): Route {
+  const route = mark as Route;
+  return best === undefined || isBefore(route, best) ? route : best;
+}
+
+/** Of two that match one topic. */
 function isBefore(one: Route, other: Route): boolean {
   const [a, b] = [one.filter.words, other.filter.words];
   for (let level = 0; level < Math.max(a.length, b.length); level++) {
     const difference = rank(a[level]) - rank(b[level]);
     if (difference !== 0) return difference < 0;
   }
-  return one.age < other.age;
+  return false;
 }
 
 /** The end of a filter is before "#", which may match the parent too. */

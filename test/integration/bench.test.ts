@@ -253,6 +253,7 @@ test("bench:scale runs the first point of every series", { timeout: 300_000 }, a
 test("no object is made for a plain message", { timeout: 300_000 }, async () => {
   const names = ["qos0", "qos1", "expiry", "embedded", "fanout", "fanout-stored"];
   names.push("store", "replay", "durable");
+  names.push("qos1-random", "store-random", "replay-random", "durable-random");
   const { code, lines } = await bench("allocations", ["--only", `${names}`]);
   expect(lines.map(({ scenario }) => scenario)).toEqual(names);
   expect(lines.every(({ isJudged }) => isJudged)).toBe(true);

@@ -78,51 +78,57 @@ export function isBlockIntact(block: Buffer): boolean {
 }
 
 function writeDictionaries(writer: ByteWriter, batch: TtvBatch): void {
-  const words: string[] = [];
   const topics = new Uint32Array(batch.topicCount + varyingWords(batch));
-  if (batch.places === undefined) listTexts(batch, words, topics);
-  else listWords(batch.places, words, topics);
-  writer.varint(words.length);
-  for (const word of words) writer.string(word);
+  if (batch.places === undefined) writeTexts(writer, batch, topics);
+  else writeWords(writer, batch.places, topics);
   writer.varint(batch.topicCount);
   for (let at = 0; at < topics.length; at++) writer.varint(topics[at] as number);
   writer.varint(batch.publisherCount);
   for (let id = 0; id < batch.publisherCount; id++) writer.string(batch.publisher(id));
 }
 
-/** Each text once to `words`, and to `topics` how many a topic has, and their ids. */
-function listTexts(batch: TtvBatch, words: string[], topics: Uint32Array): void {
+/** Each text once; and to `topics` how many a topic has, and their ids. */
+function writeTexts(writer: ByteWriter, batch: TtvBatch, topics: Uint32Array): void {
   const ids = new Map<string, number>();
   let at = 0;
   for (let topic = 0; topic < batch.topicCount; topic++) {
     const texts = batch.varying(topic);
     topics[at++] = texts.length;
-    for (const text of texts) {
-      let id = ids.get(text);
-      if (id === undefined) {
-        id = words.push(text) - 1;
-        ids.set(text, id);
-      }
-      topics[at++] = id;
+    for (const text of texts) topics[at++] = ids.getOrInsert(text, ids.size);
+  }
+  writer.varint(ids.size);
+  for (const text of ids.keys()) writer.string(text);
+}
+
+/** The same where a text is one object: no table has to be asked. */
+function writeWords(writer: ByteWriter, places: readonly Place[], topics: Uint32Array): void {
+  writer.varint(numberWords(places, topics));
+  let next = 0;
+  for (const place of places) {
+    for (const word of place.words as readonly Word[]) {
+      if (word.id !== next) continue;
+      writer.string(word.text);
+      next++;
     }
   }
 }
 
-/** The same where a text is one object: no table has to be asked. */
-function listWords(places: readonly Place[], words: string[], topics: Uint32Array): void {
+/** In the order in which they first come. Returns how many there are. */
+function numberWords(places: readonly Place[], topics: Uint32Array): number {
   const dictionary = nextNumber();
-  let at = 0;
+  let [at, count] = [0, 0];
   for (const place of places) {
-    const ofTopic = place.words as readonly Word[];
-    topics[at++] = ofTopic.length;
-    for (const word of ofTopic) {
+    const words = place.words as readonly Word[];
+    topics[at++] = words.length;
+    for (const word of words) {
       if (word.dictionary !== dictionary) {
         word.dictionary = dictionary;
-        word.id = words.push(word.text) - 1;
+        word.id = count++;
       }
       topics[at++] = word.id;
     }
   }
+  return count;
 }
 
 function writeTables(writer: ByteWriter, batch: TtvBatch): void {

@@ -43,9 +43,10 @@ const noMemory = allocate({ ttvs: 0, framesBytes: 0 });
 export class OpenBlock implements TtvBatch {
   readonly #settings: OpenBlockSettings;
   readonly #topics = new SlimMap<string, number>();
-  readonly #varying: Array<readonly string[]> = [];
-  /** Places of all topics, as long as their words are of one table. */
-  #places: Place[] | undefined = [];
+  /** By topic id. */
+  readonly #listed: Array<Pick<Place, "varying">> = [];
+  /** All of those are places, whose words are of one table. */
+  #arePlaces = true;
   readonly #number = nextNumber();
   readonly #publisherIds = new SlimMap<string, number>();
   readonly #publishers: string[] = [];
@@ -81,7 +82,7 @@ export class OpenBlock implements TtvBatch {
   }
 
   get topicCount(): number {
-    return this.#varying.length;
+    return this.#listed.length;
   }
 
   get publisherCount(): number {
@@ -93,7 +94,7 @@ export class OpenBlock implements TtvBatch {
   }
 
   get places(): readonly Place[] | undefined {
-    return this.#places;
+    return this.#arePlaces ? (this.#listed as Place[]) : undefined;
   }
 
   /** Bytes of frames held. */
@@ -123,7 +124,6 @@ export class OpenBlock implements TtvBatch {
    * REQUIRES: not sealed; its time is above all times here.
    */
   append(ttv: Ttv, varying: readonly string[]): void {
-    this.#places = undefined;
     this.#add(sourceOf(ttv), this.#topicIdFor(ttv.topic, varying));
   }
 
@@ -257,7 +257,7 @@ export class OpenBlock implements TtvBatch {
   }
 
   varying(topicId: number): readonly string[] {
-    return this.#varying[topicId] as readonly string[];
+    return (this.#listed[topicId] as Place).varying;
   }
 
   publisher(publisherId: number): string {
@@ -275,7 +275,8 @@ export class OpenBlock implements TtvBatch {
   #topicIdFor(topic: string, varying: readonly string[]): number {
     const known = this.#topics.get(topic);
     if (known !== undefined) return known;
-    const id = this.#addTopic(topic, varying);
+    this.#arePlaces = false;
+    const id = this.#addTopic(topic, { varying });
     this.#topics.set(topic, id);
     return id;
   }
@@ -286,21 +287,17 @@ export class OpenBlock implements TtvBatch {
 
   /** A topic that has got another place meanwhile is listed twice, unless it is a long one. */
   #listPlace(topic: string, place: Place): number {
-    if (place.words === undefined) this.#places = undefined;
     if (topic.length > rememberedTopicMax) return this.#topicIdFor(topic, place.varying);
-    const id = this.#addTopic(topic, place.varying);
+    const id = this.#addTopic(topic, place);
     place.block = this.#number;
     place.topicId = id;
-    if (this.#places?.[0] !== undefined && this.#places[0].table !== place.table) {
-      this.#places = undefined;
-    }
-    this.#places?.push(place);
+    this.#arePlaces &&= place.words !== undefined && place.table === this.places?.[0]?.table;
     return id;
   }
 
-  #addTopic(topic: string, varying: readonly string[]): number {
+  #addTopic(topic: string, listed: Pick<Place, "varying">): number {
     this.#dictionaryBytes += entryBytes + 2 * topic.length;
-    return this.#varying.push(varying) - 1;
+    return this.#listed.push(listed) - 1;
   }
 
   #publisherIdFor(publisher: string): number {

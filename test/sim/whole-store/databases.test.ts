@@ -27,11 +27,17 @@ const ttvs = async (m: StoreMachine, store: LocalStore, database: string): Promi
 };
 
 describe("routes", () => {
-  test("long topics are routed and not remembered: clients would choose how much memory", () => {
+  test("a filter that two name goes to the younger one when the older gives it up, and back", () => {
     const routes = new Routes();
-    routes.set("a", ["x/#"]);
-    for (const last of ["1", "1".repeat(2000)]) expect(routes.databaseOf(`x/${last}`)).toBe("a");
-    expect(routes.knownCount).toBe(1);
+    routes.set("young", ["x/#", "x/#"], 2);
+    routes.set("old", ["x/#"], 1);
+    expect(routes.databaseOf("x/1")).toBe("old");
+    routes.set("old", ["y/#"], 1);
+    expect(routes.databaseOf("x/1")).toBe("young");
+    routes.set("old", ["x/#"], 1);
+    expect(routes.databaseOf("x/1")).toBe("old");
+    routes.remove("old");
+    expect(routes.databaseOf("x/1")).toBe("young");
   });
 
   test("the most specific filter wins, whatever the order; of two equal ones the older database", () => {
