@@ -79,8 +79,13 @@ export type RequestEnvironment = {
   readonly whenSent?: (done: () => void) => void;
 };
 
-/** What a request holds until its answer is sent: the place of its key. A stream has its own. */
-type RequestState = { giveBack?: () => void; isStream?: true };
+type RequestState = {
+  /** What a request holds until its answer is sent: the place of its key. A stream has its own. */
+  giveBack?: () => void;
+  isStream?: true;
+  /** Its handler was called. */
+  isBegun?: true;
+};
 
 type Environment = { readonly Bindings: RequestEnvironment; readonly Variables: RequestState };
 
@@ -225,6 +230,7 @@ class Api {
       const handler = this.#handlers[name] as (input: unknown, ...rest: Asked) => unknown;
       const isAbandoned = (): boolean =>
         context.env.socket?.destroyed === true || this.#parts.host.running() === undefined;
+      context.set("isBegun", true);
       const result = await handler(input, caller, isAbandoned);
       // To its readers a store that closes looks like the end of what they read.
       if (!isChange && !("always" in operation)) this.#needsReady();
@@ -316,7 +322,8 @@ class Api {
     }
     const headers: Record<string, string> = {};
     if (problem.status === 401) headers["www-authenticate"] = "Bearer";
-    if (problem.status === 429 || problem.status === 503) headers["retry-after"] = "5";
+    const isForNow = problem.status === 429 || problem.status === 503;
+    if (isForNow && isRepeatable(context, problem.code)) headers["retry-after"] = "5";
     return answer(JSON.stringify(problem), problemType, problem.status, headers);
   }
 
@@ -365,6 +372,14 @@ class Api {
     };
     await audit.add(entry, trailOf(caller.role, needs, problem?.code));
   }
+}
+
+/**
+ * Clients repeat by themselves what has `retry-after`. A POST may count twice, and few codes prove
+ * that nothing of it happened: a stop may come between a write and its answer.
+ */
+function isRepeatable(context: Ask, code: string): boolean {
+  return context.req.method !== "POST" || !context.get("isBegun") || code === "ADMIN_BUSY";
 }
 
 const refusals = new Set<string | undefined>([

@@ -80,6 +80,8 @@ parameter, body and answer. The typed client is \`flagstone/admin\`; the command
 - **Failures** are \`application/problem+json\` with \`code\`, \`kind\`, \`detail\` and \`help\`
   ([errors](errors.md)): 400 what was asked is wrong, 401 and 403 the key, 404 there is no such thing, 409
   in conflict, 413 too large, 429 a limit, 501 not here, 503 not now, 507 no room.
+- **Repeating**: 429 and 503 have \`retry-after\`, except where a POST was begun and may have had its effect, as with
+  \`STORE_FATE_UNKNOWN\`. A publish that is repeated then may arrive twice: let no client or proxy repeat a POST by its status alone.
 - **A connection** with more than five unanswered requests is closed.
   So is one that takes nothing of an answer or a stream for one to two minutes. The log has \`admin.connection_cut\`.
 - **Other pages** of the web cannot reach it: requests with a foreign \`Origin\`, or by a host name that is
