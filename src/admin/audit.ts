@@ -52,7 +52,8 @@ export type AuditPage = {
 export class AuditLog {
   readonly #trails: Readonly<Record<AuditTrail, Trail>>;
   readonly #components: AuditComponents;
-  #alarm: Alarm | undefined;
+  /** Of trails whose last entry was not written, in the order in which they began to fail. */
+  readonly #alarms = new Map<AuditTrail, Alarm>();
 
   constructor(dir: string, bytesMax: number, components: AuditComponents) {
     this.#components = components;
@@ -71,18 +72,20 @@ export class AuditLog {
   async add(entry: AuditEntry, trail: AuditTrail): Promise<void> {
     this.#components.logger.info("admin.change", { ...entry });
     const failure = await this.#trails[trail].add(Buffer.from(`${JSON.stringify(entry)}\n`));
-    this.#alarm = failure && {
+    if (failure === undefined) return void this.#alarms.delete(trail);
+    this.#alarms.set(trail, {
       name: "audit_fails",
       subject: "audit log",
       severity: "warning",
-      sinceMs: this.#alarm?.sinceMs ?? entry.timeMs,
-      message: `its last entry was not written (${failure.message}): changes are made all the same`,
+      sinceMs: this.#alarms.get(trail)?.sinceMs ?? entry.timeMs,
+      message: `the last entry of ${fileNames[trail]}.ndjson was not written (${failure.message}): changes are made all the same`,
       help: "Look at the volume, and at `admin/` in the data directory. What is missing is in the log as `admin.change`.",
-    };
+    });
   }
 
+  /** One for all trails: that of the one which has failed for longest. */
   alarms(): Alarm[] {
-    return this.#alarm === undefined ? [] : [this.#alarm];
+    return this.#alarms.values().take(1).toArray();
   }
 
   /** Newest first, over all trails. What was added since a first page is on none that follows it. */

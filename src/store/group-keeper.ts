@@ -140,16 +140,19 @@ export class GroupKeeper {
 
   async #look(at: (group: Group) => Promise<void>): Promise<void> {
     try {
-      await this.#lookAtVolume();
+      await this.#ask("the volume", () => this.#lookAtVolume());
       for (const group of this.#parts.groups) {
-        const name = `group ${group.name}`;
-        if (await this.#errands.run(name, () => at(group).catch(this.#failed))) continue;
-        // A look that hangs is logged only once.
-        this.#failures = failedAgain(this.#failures, this.#parts.clock, `${name} does not answer`);
+        await this.#ask(`group ${group.name}`, () => at(group).catch(this.#failed));
       }
     } catch (error) {
       this.#failed(error);
     }
+  }
+
+  /** A look that hangs is logged only once, and counts as a failure until it ends. */
+  async #ask(name: string, look: () => Promise<void>): Promise<void> {
+    if (await this.#errands.run(name, look)) return;
+    this.#failures = failedAgain(this.#failures, this.#parts.clock, `${name} does not answer`);
   }
 
   async #lookAt(group: Group): Promise<void> {

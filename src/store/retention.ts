@@ -47,8 +47,8 @@ export class RetentionKeeper {
   readonly #rotating = new Set<LogShard>();
   /** The last generation of a drop that is under way: nothing else shall go for their bytes. */
   readonly #dropping = new Map<LogShard, number>();
-  /** Monotonic time of the last drop by age; at first of the start. */
-  readonly #droppedAtMs = new Map<LogShard, number>();
+  /** The last drop by age: its generation, and the monotonic time of its last attempt. */
+  readonly #aged = new Map<LogShard, { readonly number: number; readonly atMs: number }>();
   /** Databases whose shards at other nodes are being asked for their sizes. */
   readonly #asking = new Set<string>();
   readonly #startedMs: number;
@@ -108,11 +108,14 @@ export class RetentionKeeper {
     const toUs = oldest.toUs as number;
     if (!this.#isDue(toUs, (nowUs) => nowUs - toUs >= retention.ageMs * 1_000)) return;
     const nowMs = this.#parts.clock.elapsedMs();
-    const lastMs = this.#droppedAtMs.get(log);
-    const waitMs = dropWaitMs(oldest, retention.ageMs, lastMs === undefined);
-    if (nowMs - (lastMs ?? this.#startedMs) < waitMs) return;
-    this.#droppedAtMs.set(log, nowMs);
-    this.#expire(log, [oldest], "age");
+    const last = this.#aged.get(log);
+    // One whose drop has failed has had its wait, and is logged and counted already.
+    const isRepeat = last?.number === oldest.number;
+    const waitMs = isRepeat ? 0 : dropWaitMs(oldest, retention.ageMs, last === undefined);
+    if (nowMs - (last?.atMs ?? this.#startedMs) < waitMs) return;
+    this.#aged.set(log, { number: oldest.number, atMs: nowMs });
+    if (isRepeat) this.#drop(log, [oldest]);
+    else this.#expire(log, [oldest], "age");
   }
 
   /**
@@ -190,6 +193,10 @@ export class RetentionKeeper {
       const [{ number }, { ttvs }] = [generation, totalOf(generation)];
       logger.info("store.generation_expired", { shard: log.number, number, by, ttvs });
     }
+    this.#drop(log, generations);
+  }
+
+  #drop(log: LogShard, generations: readonly Generation[]): void {
     const numbers = generations.map(({ number }) => number);
     this.#dropping.set(log, Math.max(...numbers));
     this.#step(log, log.drop(numbers), this.#dropping);

@@ -1,4 +1,6 @@
 import { expect, test, vi } from "vitest";
+import { storeErrors } from "../../../src/store/errors.ts";
+import { LogShard } from "../../../src/store/log-shard.ts";
 import { put } from "../../support/lost-block.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -62,4 +64,36 @@ test("looks at quotas that fail for minutes are an alarm; failures far apart are
   ]);
   space.mockRestore();
   expect(await alarmsAfter(61_000)).toEqual([]);
+});
+
+test("a look at the volume that hangs is an alarm, until it ends", async () => {
+  const { m, alarmsAfter } = await boot();
+  m.disk.inject({ on: "read", path: /^data\/db$/, hangs: true });
+  expect(await alarmsAfter(90_000)).toEqual([]);
+  expect(await alarmsAfter(60_000)).toMatchObject([
+    { name: "quota_looks_fail", message: expect.stringContaining("the volume does not answer") },
+  ]);
+  expect(m.events.filter(({ event }) => event === "store.quota_look_failed")).toHaveLength(1);
+  m.disk.heal();
+  expect(await alarmsAfter(61_000)).toEqual([]);
+});
+
+test("a drop by age that fails is tried at each look and is an alarm; the next one waits", async () => {
+  const { m, store, alarmsAfter } = await boot();
+  const retention = { ageMs: 3_600_000, bytes: 0 };
+  await m.clock.complete(store.operator.alterDatabase("messages", { retention }));
+  for (const topic of ["a", "b"]) {
+    await put(m, store, topic, "x");
+    await m.clock.advance(460_000);
+  }
+  const oldest = () => store.operator.generations(store.logShards[0]!)[0]?.number;
+  using drop = vi.spyOn(LogShard.prototype, "drop");
+  drop.mockRejectedValue(storeErrors.proposalRefused({ shard: 3, reason: "no room" }));
+  expect(await alarmsAfter(3_800_000)).toMatchObject([{ name: "retention_fails" }]);
+  expect(m.events.filter(({ event }) => event === "store.generation_expired")).toHaveLength(1);
+  drop.mockRestore();
+  expect(await alarmsAfter(61_000)).toEqual([]);
+  expect(oldest()).toBe(2);
+  await m.clock.advance(180_000);
+  expect(oldest()).toBe(3);
 });

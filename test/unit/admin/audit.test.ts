@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { AuditLog, type AuditPosition } from "../../../src/admin/audit.ts";
+import { AuditLog, type AuditPosition, type AuditTrail } from "../../../src/admin/audit.ts";
 import type { AuditEntry } from "../../../src/admin/contract.ts";
 import { SeededRandom, SimClock, SimDisk, silentLogger } from "../../../src/base/index.ts";
 
@@ -81,4 +81,23 @@ test("a page that is read while the files change places has no gap", async () =>
   await add(1);
   const times = (await clock.complete(reading)).entries.map(({ timeMs }) => timeMs);
   expect(times).toEqual(Array.from({ length: 16 }, (_, back) => 115 - back));
+});
+
+test("a trail that fails is an alarm until that one is written, whatever others take", async () => {
+  const clock = new SimClock();
+  const disk = new SimDisk({ clock, random: new SeededRandom(1) });
+  const log = new AuditLog(".", 65_536, { disk, logger: silentLogger });
+  const alarmsBehind = async (timeMs: number, trail: AuditTrail) => {
+    await clock.complete(log.add({ timeMs } as AuditEntry, trail));
+    return log.alarms();
+  };
+  disk.inject({ on: "write", path: "audit.ndjson", fails: "ENOSPC", times: 2 });
+  disk.inject({ on: "write", path: "audit-refused", fails: "ENOSPC" });
+  await alarmsBehind(1, "admin");
+  expect(await alarmsBehind(2, "operator")).toMatchObject([{ name: "audit_fails", sinceMs: 1 }]);
+  await alarmsBehind(3, "refused");
+  expect(await alarmsBehind(4, "admin")).toMatchObject([{ sinceMs: 1 }]);
+  const message = expect.stringContaining("audit-refused.ndjson");
+  expect(await alarmsBehind(5, "admin")).toMatchObject([{ sinceMs: 3, message }]);
+  expect(await alarmsBehind(6, "refused")).toEqual([]);
 });
