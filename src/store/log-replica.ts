@@ -16,6 +16,7 @@ import { appendBytesMax, logItemKind, namesBytesMax } from "./log-items.ts";
 import type { LogShard } from "./log-shard.ts";
 import type { Item } from "./machine.ts";
 import { type Decided, refusalOf, refusals, type ShardRequest } from "./verdict.ts";
+import { nodeWritersMax } from "./writers.ts";
 
 /** What was said of a request in the turn in which it was taken. */
 type Said = { readonly error: CodedError | undefined; readonly refusal: number };
@@ -69,7 +70,7 @@ export class LedLog implements LogReplica {
   }
 
   openWriter(name: string): Promise<number> {
-    return this.#log.openWriter(name);
+    return this.#log.openWriter(name, nodeWritersMax);
   }
 
   writerResult(stamp: WriterStamp): number | undefined {

@@ -272,11 +272,11 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   }
 
   /** Opens a writer; its epoch is the commit time of the opening. */
-  async openWriter(name: string): Promise<number> {
+  async openWriter(name: string, countMax?: number): Promise<number> {
     const sizeBytes = namesBytesMax(name);
     const refusal = this.shard.refusal ?? this.shard.sizeError(sizeBytes);
     if (refusal !== undefined) throw refusal;
-    this.writers.decideOpen(name, this.appliedUs);
+    this.writers.decideOpen(name, this.appliedUs, countMax);
     const encode = (writer: ByteWriter): void => void writer.string(name);
     return this.#commit({ kind: logItemKind.openWriter, sizeBytes, encode });
   }

@@ -29,8 +29,13 @@ type Writer = {
 
 /** Results kept per writer: what may be in flight at once, and so be repeated. */
 export const writerResultsMax = 1_024;
-/** Writers per shard; each start of a node needs one, timers one each. */
+/** Writers per shard, at which the table is full; each will needs one while it goes out. */
 export const writersMax = 10_000;
+/**
+ * A start of a node gets its writer from a full table too, up to so many: without one it writes
+ * nothing, nor closes any. More than a start each second until the first of them is idle.
+ */
+export const nodeWritersMax = 100_000;
 /** A writer idle for so long in commit time makes room for new ones when the table is full. */
 export const writerIdleUsMax = 24 * 60 * 60 * 1_000_000;
 /** 1: there are no refusals, as everywhere but on replicas. */
@@ -54,12 +59,12 @@ export class WriterTable {
    * An opening is proposed in this turn: whoever opened the writer before is refused from now on.
    * @throws STORE_LIMIT_REACHED.
    */
-  decideOpen(name: string, nowUs: number): void {
+  decideOpen(name: string, nowUs: number, countMax = writersMax): void {
     const writer = this.#writers.get(name);
     if (writer !== undefined) {
       writer.fenced = true;
-    } else if (this.#writers.size >= writersMax && this.#idleSince(nowUs).length === 0) {
-      throw storeErrors.limitReached({ limit: "writers of a shard", max: writersMax });
+    } else if (this.#writers.size >= countMax && this.#idleSince(nowUs).length === 0) {
+      throw storeErrors.limitReached({ limit: "writers of a shard", max: countMax });
     }
   }
 

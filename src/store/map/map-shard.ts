@@ -42,7 +42,7 @@ import type { Shard } from "../shard.ts";
 import { mapProofKey, rowPrefix, type ShardStore } from "../shard-store.ts";
 import { readStamped, Stamping } from "../stamped.ts";
 import { type Decided, refusalOf, refusals, type ShardRequest } from "../verdict.ts";
-import { WriterTable } from "../writers.ts";
+import { nodeWritersMax, WriterTable } from "../writers.ts";
 import {
   type Asked,
   type Decision,
@@ -318,7 +318,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     const sizeBytes = namesBytesMax(name);
     const refusal = this.shard.refusal ?? this.shard.sizeError(sizeBytes);
     if (refusal !== undefined) throw refusal;
-    this.#writers.decideOpen(name, this.appliedUs);
+    this.#writers.decideOpen(name, this.appliedUs, nodeWritersMax);
     return new Promise((resolve, reject) => {
       const timeUs = this.shard.cook({
         kind: mapItemKind.openWriter,
