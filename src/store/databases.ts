@@ -119,6 +119,7 @@ export class Databases {
   readonly #bars = new WeakMap<OpenDatabase, number>();
   /** Changes of the catalogue, one at a time. */
   #changing: Promise<unknown> = Promise.resolve();
+  #wasSwept = false;
 
   constructor(parts: DatabasesParts) {
     this.#parts = parts;
@@ -387,7 +388,8 @@ export class Databases {
     const gone = new Set(log.shards().filter((number) => !listed.has(number)));
     if (gone.size === 0) return;
     try {
-      for (const { number } of await opener.listFolders()) gone.delete(number);
+      const folders = await opener.listFolders(await opener.listDatabases());
+      for (const { number } of folders) gone.delete(number);
       const { value: next } = await this.#meta().transact(readNextShard);
       for (const number of gone) if (number < next) log.forget(number);
     } catch (error) {
@@ -491,11 +493,19 @@ export class Databases {
   sweep(isGone: (shard: ShardNumber) => boolean): void {
     const { opener, groups, logger } = this.#parts;
     this.#change(async () => {
-      for (const { database, number } of await opener.listFolders()) {
+      const names = await opener.listDatabases();
+      const folders = await opener.listFolders(names);
+      for (const { database, number } of folders) {
         if (!isGone(number)) continue;
         await groups.of(database).removalSlots.run(() => opener.remove(database, number));
         await opener.removeEmpty(database);
       }
+      if (this.#wasSwept) return;
+      // A process before this one may have ended between the last shard and its parent.
+      for (const name of names) {
+        if (!folders.some(({ database }) => database === name)) await opener.removeEmpty(name);
+      }
+      this.#wasSwept = true;
     }).catch((error: unknown) => {
       // The next change of the catalogue, or the next start, goes on.
       logger.warn("store.database_removal_failed", { reason: toError(error).message });

@@ -237,13 +237,22 @@ export class ShardOpener {
     }
   }
 
-  /** Shards that have a folder, open or not. */
-  async listFolders(): Promise<Array<{ database: string; number: ShardNumber }>> {
+  /** Databases that have a folder, be it empty. */
+  async listDatabases(): Promise<string[]> {
+    const entries = await this.#parts.disk.list(this.#parts.dir);
+    // Not `lost+found` of a volume that is mounted here: only its owner may list that.
+    return entries
+      .filter(({ name, isDirectory }) => isDirectory && databaseNamePattern.test(name))
+      .map(({ name }) => name);
+  }
+
+  /** Their shards that have a folder, open or not. */
+  async listFolders(
+    databases: readonly string[],
+  ): Promise<Array<{ database: string; number: ShardNumber }>> {
     const { disk, dir } = this.#parts;
     const found = [];
-    for (const { name: database, isDirectory } of await disk.list(dir)) {
-      // Not `lost+found` of a volume that is mounted here: only its owner may list that.
-      if (!isDirectory || !databaseNamePattern.test(database)) continue;
+    for (const database of databases) {
       for (const { name } of await disk.list(joinPath(dir, database))) {
         if (/^s\d+$/.test(name)) found.push({ database, number: Number(name.slice(1)) });
       }

@@ -88,6 +88,21 @@ test("the folder of a dropped database goes, but not with a later one of its nam
   expect(await clock.complete(Promise.all(left))).toEqual([false, false, false]);
 });
 
+test("the folder of a database goes at the start behind a kill that left it empty", async () => {
+  const three = await started("empty folder");
+  const { a, c, clock } = three;
+  await clock.complete(at(a).createDatabase(audit));
+  await alike(three);
+  c.disk.inject({ on: "syncDir", path: /db\/audit$/, hangs: true });
+  await clock.complete(at(a).dropDatabase("audit"));
+  await clock.advance(3_000);
+  c.end("kill");
+  expect(await clock.complete(c.disk.attach().list("data/db/audit"))).toEqual([]);
+  c.start();
+  await alike(three);
+  expect(await clock.complete(c.disk.attach().exists("data/db/audit"))).toBe(false);
+});
+
 test("a database is made, altered and dropped at any node, and all follow", async () => {
   const three = await started("any node");
   const { a, b, c, clock } = three;
