@@ -3,7 +3,7 @@
 //
 // Keeps: what somebody needs goes only by force, and is then logged, counted and told to its readers.
 // The last look is taken when this node sends nothing there any more, and what it had sent is applied.
-// Other nodes write on until they hear of the drop.
+// Other nodes write on until they hear of the drop; a hold that they set conflicts with it.
 
 import { type Logger, toError } from "../base/index.ts";
 import { cookedApplied } from "./applied-waits.ts";
@@ -62,7 +62,7 @@ async function dropUnneeded(parts: DropParts, name: string, { owedIn }: Database
   await catchUp(parts, database);
   const storedBefore = storedIn(database);
   await refuseNeeded(await owedBy(database, owedIn));
-  await parts.databases.barred(database, async () => {
+  const lastLook = async (): Promise<void> => {
     await catchUp(parts, database);
     await refuseNeeded(nobody);
     if (owedIn !== undefined && storedIn(database) > storedBefore) {
@@ -70,8 +70,9 @@ async function dropUnneeded(parts: DropParts, name: string, { owedIn }: Database
       throw storeErrors.databaseNeeded({ database: name, by });
     }
     await keepEvidence(parts, database);
-    await parts.changes.drop(name, database.record.shards[0]);
-  });
+  };
+  const [shard] = database.record.shards;
+  await parts.databases.barred(database, () => parts.changes.drop(name, shard, lastLook));
 }
 
 /** One whose shards have no leader, or cannot be read, must have a way out. */

@@ -52,12 +52,14 @@ import type {
 } from "./operator-api.ts";
 import { defaultDatabase } from "./routes.ts";
 import { type OpenLogShard, type OpenMapShard, shardFolder } from "./shard-opener.ts";
+import type { SharedCatalogue } from "./shared-catalog.ts";
 import { folderName } from "./slab/slab-name.ts";
 import { checkNewestBlocks } from "./spot-check.ts";
 import { waitingStreams } from "./waiting.ts";
 
 export type OperatorParts = DropParts & {
-  readonly changes: Pick<Databases, "create" | "alter" | "drop">;
+  readonly changes: Pick<Databases, "create" | "alter" | "drop"> &
+    Partial<Pick<SharedCatalogue, "fenceDrops">>;
   /** Those that a start makes, or fits. */
   readonly configured: readonly DatabaseSpec[];
   readonly groups: Groups;
@@ -221,6 +223,8 @@ export class Operator implements StoreOperator {
     await Promise.all(
       database.logFronts.map((log) => log.hold(name, options.afterUs?.get(log.number) ?? 0)),
     );
+    // Behind the hold: a drop that looks later sees it.
+    await this.#changes.fenceDrops?.(database.record);
     await refreshHolds(database);
     return this.#hold(name, database);
   }

@@ -28,6 +28,7 @@ import {
   isSame,
   type Origin,
   readCatalogue,
+  readMeant,
   readNextShard,
   replaceDatabase,
 } from "./catalog.ts";
@@ -150,11 +151,31 @@ export class SharedCatalogue {
     return database;
   }
 
-  async drop(name: string, shard?: ShardNumber): Promise<void> {
+  /** `lastLook` is part of the transaction: whoever writes the record behind it has it taken again. */
+  async drop(name: string, shard?: ShardNumber, lastLook?: () => Promise<void>): Promise<void> {
     if (builtInDatabases.includes(name)) throw storeErrors.databaseBuiltIn({ database: name });
     await this.#beforeChange();
-    await replaceDatabase(this.#meta(), name, (record) => void checkMeant(record, shard));
+    await replaceDatabase(this.#meta(), name, async (record) => {
+      checkMeant(record, shard);
+      await lastLook?.();
+    });
     await this.#following;
+  }
+
+  /**
+   * No drop that has taken its last look by now is committed: the record is written as it is, unless
+   * somebody writes it sooner, which does as well. @throws STORE_DATABASE_NOT_FOUND where a drop did.
+   */
+  async fenceDrops(record: DatabaseRecord): Promise<void> {
+    if (builtInDatabases.includes(record.name)) return;
+    await this.#pass();
+    const { key, value, timeUs } = await readMeant(this.#meta(), record);
+    const error = await new Promise<CodedError | undefined>((done) => {
+      this.#meta().write([{ key, value }], [{ key, timeUs }], done);
+    });
+    if (error === undefined) return;
+    if (error.code !== "STORE_GUARD_FAILED") throw error;
+    await readMeant(this.#meta(), record);
   }
 
   /** Nothing is opened or closed by it when this resolves. */
