@@ -24,6 +24,7 @@ import {
   checkMeant,
   type DatabaseRecord,
   forgetDatabase,
+  isSame,
   metaDatabase,
   putDatabase,
   readCatalogue,
@@ -52,6 +53,8 @@ import type { OpenLogShard, OpenMapShard, ShardOpener } from "./shard-opener.ts"
 
 export type OpenDatabase = {
   record: DatabaseRecord;
+  /** As `record` says; the same object for as long as it says the same. */
+  lts: LtsSettings;
   /** That of `member`. */
   group: Group;
   readonly member: Membership;
@@ -219,11 +222,12 @@ export class Databases {
     const group = this.#parts.groups.join(record);
     const member = new Membership(group);
     const closer = new Closer();
+    const lts = ltsSettingsOf(this.#parts.lts, record.layoutOptions);
     const opened = await Promise.allSettled(
       record.shards.map((number) =>
         record.layout === "map"
           ? this.#parts.opener.openMap(record, number, member)
-          : this.#openLog(record, number, member),
+          : this.#openLog(record, number, { member, lts }),
       ),
     );
     const shards = opened.flatMap((each) => (each.status === "fulfilled" ? [each.value] : []));
@@ -243,6 +247,7 @@ export class Databases {
       placed[at] === undefined ? new LedLog(log) : new PlacedReplica(placed[at]);
     const database: OpenDatabase = {
       record,
+      lts,
       group,
       member,
       shards,
@@ -270,8 +275,12 @@ export class Databases {
     this.#sources = undefined;
   }
 
-  #openLog(record: DatabaseRecord, number: ShardNumber, member: Membership): Promise<OpenLogShard> {
-    const { opener, interest, lts, onSealed, onMoved } = this.#parts;
+  #openLog(
+    record: DatabaseRecord,
+    number: ShardNumber,
+    { member, lts }: Pick<OpenDatabase, "member" | "lts">,
+  ): Promise<OpenLogShard> {
+    const { opener, interest, onSealed, onMoved } = this.#parts;
     return opener.openLog(record, number, {
       member,
       interest,
@@ -281,11 +290,7 @@ export class Databases {
         onMoved(log, tailUs);
       },
       ordinal: assertPresent(this.#ordinals.get(number), "a log shard has its ordinal"),
-      lts: () =>
-        ltsSettingsOf(
-          lts,
-          this.#open.get(record.name)?.record.layoutOptions ?? record.layoutOptions,
-        ),
+      lts: () => this.#open.get(record.name)?.lts ?? lts,
       onSealed: (log) => {
         const database = this.#open.get(record.name);
         if (database !== undefined) onSealed(database, log);
@@ -318,8 +323,11 @@ export class Databases {
 
   /** It is as this record says, which is durable, but for its topics: see `activate`. */
   follow(database: OpenDatabase, record: DatabaseRecord): void {
-    const { groups } = this.#parts;
+    const { groups, lts } = this.#parts;
     const isRegrouped = record.group !== database.record.group;
+    if (!isSame(record.layoutOptions, database.record.layoutOptions)) {
+      database.lts = ltsSettingsOf(lts, record.layoutOptions);
+    }
     database.record = record;
     if (isRegrouped) groups.move(database, groups.join(record));
   }
@@ -435,8 +443,7 @@ export class Databases {
       const database = this.get(name);
       const record = alterRecord(database.record, change);
       await putDatabase(this.#meta(), record);
-      const isLaidOutAnew =
-        JSON.stringify(record.layoutOptions) !== JSON.stringify(database.record.layoutOptions);
+      const isLaidOutAnew = !isSame(record.layoutOptions, database.record.layoutOptions);
       this.follow(database, record);
       this.activate(database);
       if (isLaidOutAnew) await Promise.all(database.logFronts.map((log) => log.rotate()));

@@ -8,6 +8,7 @@
 import { type Cancel, type Clock, type Logger, toError } from "../base/index.ts";
 import type { StoreTime } from "./commit-clock.ts";
 import { amountOfShard, type Generation, totalOf } from "./core/generations.ts";
+import type { LtsSettings } from "./core/lts.ts";
 import { dropWaitMs, isRotationDue } from "./core/retention.ts";
 import { type Failures, failedAgain, ifLasting } from "./errands.ts";
 import type { PlacedLog } from "./far/placed-log.ts";
@@ -22,6 +23,8 @@ export type RetainedDatabase = {
   /** On a cluster: those of them that lie at other nodes count too. */
   readonly placed?: readonly PlacedLog[];
   readonly retention: Retention;
+  /** A generation that learns its topics by others ends: whoever altered them may not see to that. */
+  readonly lts: LtsSettings;
   /** Logical bytes at which the generation of one shard ends. */
   readonly generationBytesMax: number;
 };
@@ -90,13 +93,14 @@ export class RetentionKeeper {
     this.#dropOverBytes(database);
   }
 
-  #look(log: LogShard, { retention, generationBytesMax }: RetainedDatabase): void {
+  #look(log: LogShard, { retention, lts, generationBytesMax }: RetainedDatabase): void {
     if (this.#isResting(log)) return;
     const limits = { ageMs: retention.ageMs, bytesMax: generationBytesMax };
-    const { currentRow } = log.generations;
+    const { currentRow, cooking } = log.generations;
     // A build that lays slabs out anew begins with a generation of its own.
     const isDue =
       currentRow.layout !== layoutName ||
+      cooking.lts.settings !== lts ||
       this.#isDue(currentRow.firstUs, (nowUs) => isRotationDue(currentRow, nowUs, limits));
     if (isDue && !this.#rotating.has(log)) {
       this.#parts.counters.rotationsDue++;

@@ -560,11 +560,11 @@ export class LocalStore implements Store {
     return this.#databases.find(defaultDatabase)?.group ?? this.#groups.of(defaultDatabase);
   }
 
-  #retained({ record, logs, placed, group }: OpenDatabase): RetainedDatabase {
+  #retained({ record, logs, placed, group, lts }: OpenDatabase): RetainedDatabase {
     const { name, retention } = record;
-    const { generationBytesMax } = this.#settings;
     const ownBytes = this.#groups.generationBytes(group, retention);
-    return { name, logs, placed, retention, generationBytesMax: generationBytesMax || ownBytes };
+    const generationBytesMax = this.#settings.generationBytesMax || ownBytes;
+    return { name, logs, placed, retention, lts, generationBytesMax };
   }
 
   #grown(database: OpenDatabase, log: LogShard): void {

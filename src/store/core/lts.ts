@@ -75,7 +75,7 @@ export type PlannedStream = {
 };
 
 export class Lts {
-  readonly #settings: LtsSettings;
+  readonly settings: LtsSettings;
   readonly #trie = new LtsTrie();
   readonly #cache: PlaceCache<Place>;
   readonly #hits = new HitRate();
@@ -88,7 +88,7 @@ export class Lts {
   /** An empty trie: see `createLts`, `inheritLts` and `loadLts` for the ways to begin. */
   constructor(settings: LtsSettings) {
     assert(settings.streamsMax > 2, "two streams are kept for the catch-alls");
-    this.#settings = settings;
+    this.settings = settings;
     this.#cache = new PlaceCache(settings.cacheTopicsMax);
     this.#words = new WordTable(settings.cacheTopicsMax);
   }
@@ -124,7 +124,7 @@ export class Lts {
   get patternBytesMax(): number {
     if (!this.#isBlank()) return 0;
     let sizeBytes = 0;
-    for (const { words } of this.#settings.patterns) {
+    for (const { words } of this.settings.patterns) {
       for (const word of words) sizeBytes += edgeBytesMax(word);
     }
     return sizeBytes;
@@ -265,7 +265,7 @@ export class Lts {
 
   /** Adds the declared patterns, and returns their records. REQUIRES: it is blank. */
   addPatterns(): LtsRecord[] {
-    for (const { words } of this.#settings.patterns) {
+    for (const { words } of this.settings.patterns) {
       this.addPath(words.at(-1) === "#" ? words.slice(0, -1) : words);
     }
     return this.records().filter(({ kind }) => kind === "edge");
@@ -307,7 +307,7 @@ export class Lts {
   }
 
   #learn(words: readonly string[], dollar: boolean, learned: LtsRecord[]): LtsNode {
-    const full = this.streamCount + 2 >= this.#settings.streamsMax;
+    const full = this.streamCount + 2 >= this.settings.streamsMax;
     const path = full ? undefined : this.#pathFor(words, dollar);
     let node = path?.from ?? this.#catchAll(dollar);
     for (const word of path?.words ?? []) {
@@ -317,11 +317,11 @@ export class Lts {
   }
 
   #pathFor(words: readonly string[], dollar: boolean): ReturnType<typeof learnPath> | undefined {
-    const { thresholds, dollarThresholds, bytesMax, streamsMax } = this.#settings;
+    const { thresholds, dollarThresholds, bytesMax, streamsMax } = this.settings;
     const promised = (this.streamCount + this.#trie.openCount) / streamsMax;
     const used = Math.max(this.streamCount / streamsMax, this.sizeBytes / bytesMax);
     const pressure = promised >= promisedShare ? 1 : used;
-    const own = this.#settings.rootThresholds?.get(words[0] as string);
+    const own = this.settings.rootThresholds?.get(words[0] as string);
     const common = dollar ? dollarThresholds : thresholds;
     // A first level of its own has a say in what lies below it, not in whether it varies itself.
     const limits: Thresholds = own === undefined ? common : [common[0], ...own];
