@@ -5,7 +5,7 @@
 // No message is stored behind one of its publisher that is fenced
 // (docs/decisions/145-order-behind-a-cut.md).
 
-import type { CodedError } from "../base/index.ts";
+import { type CodedError, isCodedError } from "../base/index.ts";
 import type {
   AppendDone,
   AppendRequest,
@@ -47,6 +47,7 @@ type Owner = {
 };
 
 type MessageRequest = ShardRequest & { kind: "append" | "run" };
+type HoldRequest = ShardRequest & { kind: "hold" | "release_hold" };
 
 export type LogFrontParts = {
   readonly replica: LogReplica;
@@ -59,10 +60,14 @@ export type LogFrontParts = {
 
 /** An entry has stamps and numbers beside the request. */
 const itemOverheadBytes = 1_024;
+/** As of a transaction. */
+const holdAttemptsMax = 8;
 
 export class ForwardedLog implements LogFront {
   readonly #parts: LogFrontParts;
   readonly #owners = new Map<string, Owner>();
+  /** The last order for each hold, while one is under way. */
+  readonly #holdOrders = new Map<string, Promise<void>>();
   /** Numbers the messages. */
   #askedCount = 0;
 
@@ -254,12 +259,34 @@ export class ForwardedLog implements LogFront {
     return count;
   }
 
-  async hold(name: string, afterUs: number): Promise<void> {
-    await this.#ask({ kind: "hold", name, afterUs });
+  hold(name: string, afterUs: number): Promise<void> {
+    return this.#order({ kind: "hold", name, afterUs });
   }
 
-  async releaseHold(name: string): Promise<void> {
-    await this.#ask({ kind: "release_hold", name });
+  releaseHold(name: string): Promise<void> {
+    return this.#order({ kind: "release_hold", name });
+  }
+
+  /** One at a time for a hold: they would conflict, and one that is asked again be passed. */
+  async #order(request: HoldRequest): Promise<void> {
+    if (this.#parts.version() < versionOf.guardedHolds) return void (await this.#ask(request));
+    const ask = () => this.#askGuarded(request);
+    const order = this.#holdOrders.get(request.name)?.then(ask, ask) ?? ask();
+    this.#holdOrders.set(request.name, order);
+    await order.finally(() => {
+      if (this.#holdOrders.get(request.name) === order) this.#holdOrders.delete(request.name);
+    });
+  }
+
+  /** Asked again only while somebody waits for it (docs/decisions/201-late-orders.md). */
+  async #askGuarded(request: HoldRequest): Promise<void> {
+    for (let attempt = 1; ; attempt++) {
+      try {
+        return void (await this.#ask({ ...request, readUs: this.#parts.replica.appliedUs }));
+      } catch (error) {
+        if (!isCodedError(error, "STORE_TX_CONFLICT") || attempt >= holdAttemptsMax) throw error;
+      }
+    }
   }
 
   #isDropped(): boolean {

@@ -27,6 +27,9 @@ export class HoldTable {
   readonly #holds = new Map<string, Hold>();
   /** Cooked and not applied: a drop that is decided now stands behind them in the log. */
   readonly #coming = new Set<Omit<Hold, "lostTtvs">>();
+  /** When each was set or released last: complete for all that is later than `#knownFromUs`. */
+  readonly #changedUs = new Map<string, number>();
+  #knownFromUs: number | undefined;
   #dirty = new Set<string>();
   #flushing: Set<string> | undefined;
 
@@ -66,12 +69,28 @@ export class HoldTable {
     throw storeErrors.limitReached({ limit: "the number of holds", max: holdsMax });
   }
 
-  applyHold(name: string, afterUs: number): void {
+  /** Whether it may have been set or released since. Nothing is cooked or applied behind `lastUs`. */
+  isChangedSince(name: string, readUs: number, lastUs: number): boolean {
+    this.#knownFromUs ??= lastUs;
+    return readUs < Math.max(this.#knownFromUs, this.#changedUs.get(name) ?? 0);
+  }
+
+  /** By an item that is cooked, or applied. */
+  changed(name: string, timeUs: number): void {
+    this.#changedUs.set(name, Math.max(timeUs, this.#changedUs.get(name) ?? 0));
+    if (this.#changedUs.size <= 2 * holdsMax) return;
+    this.#changedUs.clear();
+    this.#knownFromUs = undefined;
+  }
+
+  applyHold(name: string, afterUs: number, timeUs: number): void {
+    this.changed(name, timeUs);
     const lostTtvs = this.#holds.get(name)?.lostTtvs ?? 0;
     this.#set({ name, afterUs, lostTtvs });
   }
 
-  applyRelease(name: string): void {
+  applyRelease(name: string, timeUs: number): void {
+    this.changed(name, timeUs);
     if (this.#holds.delete(name)) this.#dirty.add(name);
   }
 

@@ -242,21 +242,33 @@ export class LedLog implements LogReplica {
           break;
         case "hold":
           log.holds.checkRoom(request.name);
+          this.#checkUnchanged(request);
           this.#cook(
             logItemKind.hold,
             request.name,
             (to) => writeHold(to, request.name, request.afterUs),
             log.holds.expect(request.name, request.afterUs),
           );
+          log.holds.changed(request.name, log.shard.cookedUs);
           break;
         case "release_hold":
+          this.#checkUnchanged(request);
           this.#cook(logItemKind.releaseHold, request.name, (to) => to.string(request.name));
+          log.holds.changed(request.name, log.shard.cookedUs);
           break;
       }
     } catch (error) {
       return { error: asCodedError(error), refusal: 0 };
     }
     return said;
+  }
+
+  /** @throws STORE_TX_CONFLICT. */
+  #checkUnchanged({ name, readUs }: { name: string; readUs?: number }): void {
+    const { holds, shard, appliedUs } = this.#log;
+    const lastUs = Math.max(appliedUs, shard.cookedUs);
+    if (readUs === undefined || !holds.isChangedSince(name, readUs, lastUs)) return;
+    throw storeErrors.txConflict({ attempts: 1 });
   }
 
   /** @throws STORE_OWNER_FENCED: an incarnation that nobody claimed has ended. */

@@ -53,9 +53,9 @@ export function applyToState(
       return;
     }
     case logItemKind.hold:
-      return holds.applyHold(body.string(), body.u64());
+      return holds.applyHold(body.string(), body.u64(), timeUs);
     case logItemKind.releaseHold:
-      return holds.applyRelease(body.string());
+      return holds.applyRelease(body.string(), timeUs);
     case logItemKind.claim:
       return evidence.applyClaimed(readEvidence(body));
     default:

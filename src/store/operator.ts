@@ -220,7 +220,7 @@ export class Operator implements StoreOperator {
     if (!isText(name)) throw invalid("the name of a hold", "text");
     if (![...(options.afterUs?.values() ?? [])].every(isWhole)) throw invalid("afterUs", "whole");
     for (const log of database.logs) log.holds.checkRoom(name);
-    await Promise.all(
+    await allEnded(
       database.logFronts.map((log) => log.hold(name, options.afterUs?.get(log.number) ?? 0)),
     );
     // Behind the hold: a drop that looks later sees it.
@@ -233,7 +233,7 @@ export class Operator implements StoreOperator {
     const open = this.#database(database);
     if (open.placed.some(({ summary }) => summary !== undefined)) await refreshHolds(open);
     this.#hold(name, open);
-    await Promise.all(open.logFronts.map((log) => log.releaseHold(name)));
+    await allEnded(open.logFronts.map((log) => log.releaseHold(name)));
     await refreshHolds(open);
   }
 
@@ -461,6 +461,12 @@ function amountOf(logs: readonly LogShard[]): Amount {
     }
   }
   return { ttvs, sizeBytes };
+}
+
+/** No shard is asked again once the caller has heard of a failure. */
+async function allEnded(orders: readonly Promise<void>[]): Promise<void> {
+  await Promise.allSettled(orders);
+  await Promise.all(orders);
 }
 
 async function refreshHolds({ placed }: OpenDatabase): Promise<void> {

@@ -10,6 +10,9 @@ import type { Commit } from "./map/transaction.ts";
 /** Of messages without evidence: they are refused where evidence of this owner would be. */
 type Owned = { readonly owner?: PublisherClaim };
 
+/** Of an order for a hold: it conflicts where that hold was set or released later than this. */
+type Guarded = { readonly readUs?: number };
+
 /** What one node asks of the leader of a shard; the last two of a map, the others of a log. */
 export type ShardRequest =
   | ({ readonly kind: "append"; readonly request: AppendRequest } & Owned)
@@ -19,8 +22,8 @@ export type ShardRequest =
   | { readonly kind: "claim"; readonly item: EvidenceItem }
   | { readonly kind: "release"; readonly item: EvidenceItem }
   | { readonly kind: "open_writer" | "close_writer"; readonly name: string }
-  | { readonly kind: "hold"; readonly name: string; readonly afterUs: number }
-  | { readonly kind: "release_hold"; readonly name: string }
+  | ({ readonly kind: "hold"; readonly name: string; readonly afterUs: number } & Guarded)
+  | ({ readonly kind: "release_hold"; readonly name: string } & Guarded)
   | {
       readonly kind: "write";
       readonly writes: readonly MapWrite[];

@@ -25,12 +25,15 @@ const requestKinds = [
 ];
 /** In the place of a kind: an owner follows, and then a message. */
 const ownedKind = 10;
+/** Likewise: a read time follows, and then an order for a hold. */
+const guardedKind = 11;
 const callKinds = ["rotate", "drop", "end_evidence"] as const;
 const append = { retain: 1, keep: 2, evidence: 4, writer: 8, routed: 16, all: 31 } as const;
 
 export function writeRequest(to: ByteWriter, request: ShardRequest): void {
   const owner = "owner" in request ? request.owner : undefined;
   if (owner !== undefined) to.u8(ownedKind).varint(owner.incarnation).varint(owner.ownerEpoch);
+  if ("readUs" in request) to.u8(guardedKind).varint(request.readUs);
   to.u8(requestKinds.indexOf(request.kind));
   switch (request.kind) {
     case "append":
@@ -65,6 +68,7 @@ export function writeRequest(to: ByteWriter, request: ShardRequest): void {
 export function readRequest(from: ByteReader): ShardRequest {
   const number = from.u8();
   if (number === ownedKind) return readOwned(from);
+  if (number === guardedKind) return readGuarded(from);
   const kind = requestKinds[number];
   switch (kind) {
     case "append":
@@ -109,6 +113,13 @@ function readOwned(from: ByteReader): ShardRequest {
   const request = readAppend(from);
   if (request.evidence !== undefined || request.writer !== undefined) throw new NoRequest();
   return { kind, request, owner };
+}
+
+function readGuarded(from: ByteReader): ShardRequest {
+  const [readUs, kind] = [from.varint(), requestKinds[from.u8()]];
+  if (kind === "release_hold") return { kind, name: from.string(), readUs };
+  if (kind !== "hold") throw new NoRequest();
+  return { kind, name: from.string(), afterUs: from.varint(), readUs };
 }
 
 export function writeCall(to: ByteWriter, call: ShardCall): void {

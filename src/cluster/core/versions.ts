@@ -23,9 +23,11 @@ export const versionOf = {
   retainedRefs: 8,
   /** A long client id stands once in an entry, and once for all its evidence. */
   foldedNames: 9,
+  /** An order for a hold says what its node had seen, and gives way to what came since. */
+  guardedHolds: 10,
 } as const;
 
-export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.foldedNames };
+export const releaseVersions: Versions = { min: versionOf.first, max: versionOf.guardedHolds };
 
 /** What a node says when it is asked. */
 export type Spoken = Versions & {

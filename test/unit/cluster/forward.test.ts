@@ -374,6 +374,8 @@ const requests: ShardRequest[] = [
   { kind: "close_writer", name: "" },
   { kind: "hold", name: "h", afterUs: 2 ** 51 },
   { kind: "release_hold", name: "h" },
+  { kind: "hold", name: "h", afterUs: 1, readUs: 2 ** 51 },
+  { kind: "release_hold", name: "h", readUs: 0 },
   {
     kind: "write",
     writes,

@@ -1,0 +1,173 @@
+// Orders for databases and holds that land after their caller has heard that their fate is unknown
+// (docs/decisions/201-late-orders.md).
+
+import { afterEach, expect, test, vi } from "vitest";
+import { ForwardQueue } from "../../src/cluster/core/forward-queue.ts";
+import { releaseVersions, versionOf } from "../../src/cluster/index.ts";
+import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
+import { append, appendRequest } from "../support/store-calls.ts";
+
+const database = "metrics";
+const at = (machine: MqttMachine) => machine.parts!.store.operator;
+const newest = releaseVersions.max;
+let cluster: MqttCluster;
+afterEach(() => {
+  vi.restoreAllMocks();
+  Object.assign(releaseVersions, { max: newest });
+  return cluster.end();
+});
+
+/** `other` leads `meta` and the one shard of the database: a cut of `home` begins no election. */
+async function start() {
+  cluster = new MqttCluster("late orders");
+  await cluster.start();
+  const { clock, machines } = cluster;
+  const [home, other] = [cluster.machine("a"), cluster.machine("b")];
+  const spec = { name: database, shards: 1, topics: ["m/#"] };
+  const shard = (await clock.complete(at(other).createDatabase(spec))).shards[0]!;
+  await clock.advance(10_000);
+  for (const { parts } of machines.filter((each) => each !== other)) {
+    for (const number of [1, shard]) {
+      const group = parts!.member!.host.group(number)!;
+      if (group.leader === parts!.member!.channel.node) {
+        group.transfer(other.parts!.member!.channel.node);
+      }
+    }
+  }
+  await clock.advance(1_000);
+  await clock.complete(append(other.parts!.store, appendRequest("m/1", "kept")));
+  await clock.complete(other.parts!.store.meta.transact(async (tx) => tx.get("any")));
+  return { home, other, clock, shard };
+}
+
+/** Cuts the node off as it sends its next request of this kind. Resolves with what ends that. */
+async function giveUp(home: MqttMachine, kind: string, order: () => Promise<unknown>) {
+  const { ask } = ForwardQueue.prototype;
+  let mend: (() => void) | undefined;
+  const asking = vi.spyOn(ForwardQueue.prototype, "ask");
+  asking.mockImplementation(function (this: ForwardQueue, request, ...rest) {
+    if (request.kind === kind) mend ??= cluster.cut(home);
+    ask.call(this, request, ...rest);
+  });
+  await expect(cluster.clock.complete(order())).rejects.toMatchObject({
+    code: "STORE_FATE_UNKNOWN",
+  });
+  asking.mockRestore();
+  return async () => {
+    mend!();
+    await cluster.clock.advance(15_000);
+  };
+}
+
+test.each([
+  { isHeld: true, ttvs: [1] },
+  { isHeld: false, ttvs: [] },
+])("a late drop gives way to a hold that was set since: $isHeld", async ({ isHeld, ttvs }) => {
+  const { home, other, clock } = await start();
+  const heal = await giveUp(home, "commit", () => at(home).dropDatabase(database));
+  if (isHeld) await clock.complete(at(other).hold("h", { database }));
+  await heal();
+  const found = at(home).databases();
+  expect(found.filter(({ name }) => name === database).map((each) => each.ttvs)).toEqual(ttvs);
+});
+
+test("a drop that is held up behind its last look is refused by a hold of that time", async () => {
+  const { home, other, clock } = await start();
+  const { ask } = ForwardQueue.prototype;
+  vi.spyOn(ForwardQueue.prototype, "ask").mockImplementationOnce(function (
+    this: ForwardQueue,
+    ...all
+  ) {
+    expect(all[0].kind).toBe("commit");
+    const held = at(other).hold("h", { database });
+    void held.then(() => ask.apply(this, all));
+  });
+  await expect(clock.complete(at(home).dropDatabase(database))).rejects.toMatchObject({
+    code: "STORE_DATABASE_NEEDED",
+  });
+});
+
+test("a hold that a drop passes before it is answered is refused", async () => {
+  const { home, other, clock } = await start();
+  const { ask } = ForwardQueue.prototype;
+  const asking = vi.spyOn(ForwardQueue.prototype, "ask");
+  asking.mockImplementation(function (this: ForwardQueue, ...all) {
+    if (all[0].kind !== "write") return ask.apply(this, all);
+    asking.mockRestore();
+    const dropped = at(other).dropDatabase(database, { force: true });
+    void dropped.then(() => ask.apply(this, all));
+  });
+  await expect(clock.complete(at(home).hold("h", { database }))).rejects.toMatchObject({
+    code: "STORE_DATABASE_NOT_FOUND",
+  });
+});
+
+test("a late hold does not bring back one that was released since", async () => {
+  const { home, other, clock } = await start();
+  await clock.complete(at(other).hold("first", { database }));
+  const heal = await giveUp(home, "hold", () => at(home).hold("h", { database }));
+  await clock.complete(at(other).hold("h", { database }));
+  await clock.complete(at(other).releaseHold("h", database));
+  await heal();
+  expect(at(other).holds()).toMatchObject([{ name: "first" }]);
+});
+
+test.each([false, true])(
+  "a late release does not take a hold that was set anew; all who knew have restarted: %s",
+  async (restarts) => {
+    const { home, other, clock } = await start();
+    await clock.complete(at(home).hold("h", { database }));
+    const heal = await giveUp(home, "release_hold", () => at(home).releaseHold("h", database));
+    await clock.complete(at(other).hold("h", { database }));
+    for (const each of restarts ? [other, cluster.machine("c")] : []) {
+      await clock.advance(1_000);
+      await clock.complete(each.parts!.store.checkpoint());
+      each.die("kill");
+      each.begin();
+    }
+    await heal();
+    await clock.advance(15_000);
+    expect(at(home).holds()).toMatchObject([{ name: "h" }]);
+  },
+);
+
+test("orders for holds at all nodes at once all come through", async () => {
+  const { home, clock } = await start();
+  const names = Array.from({ length: 20 }, (_, place) => `h${place % 10}`);
+  const holds = cluster.machines.flatMap((each) =>
+    names.map((name) => at(each).hold(name, { database })),
+  );
+  await clock.complete(Promise.all(holds));
+  expect(at(home).holds()).toHaveLength(10);
+});
+
+test("orders of one node for one hold count in their order", async () => {
+  const { home, clock, shard } = await start();
+  const move = (afterUs: number) =>
+    at(home).hold("h", { database, afterUs: new Map([[shard, afterUs]]) });
+  await clock.complete(Promise.all(Array.from({ length: 20 }, (_, place) => move(place + 1))));
+  expect(at(home).holds()[0]!.afterUs.get(shard)).toBe(20);
+});
+
+test("below its version no order for a hold names a time, and a hold stops a late drop", async () => {
+  Object.assign(releaseVersions, { max: versionOf.guardedHolds - 1 });
+  const { home, other, clock } = await start();
+  const heal = await giveUp(home, "commit", () => at(home).dropDatabase(database));
+  const asking = vi.spyOn(ForwardQueue.prototype, "ask");
+  await clock.complete(at(other).hold("h", { database }));
+  expect(asking.mock.calls[0]![0]).toEqual({ kind: "hold", name: "h", afterUs: 0 });
+  await heal();
+  expect(at(home).holds()).toMatchObject([{ name: "h" }]);
+});
+
+test.each(["late", "in time"])("new patterns that come %s end one generation", async (when) => {
+  const { home, other, clock, shard } = await start();
+  const layoutOptions = { patterns: ["m/+/cpu"] };
+  const alter = () => at(home).alterDatabase(database, { layoutOptions });
+  if (when === "late") await (await giveUp(home, "commit", alter))();
+  else await clock.complete(alter());
+  await clock.complete(at(other).alterDatabase(database, { retention: { bytes: 1e9 } }));
+  await clock.advance(5_000);
+  expect(at(other).databases().at(-1)).toMatchObject({ layoutOptions });
+  expect(at(other).generations(shard)).toHaveLength(2);
+});
