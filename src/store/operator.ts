@@ -52,12 +52,14 @@ import type {
 } from "./operator-api.ts";
 import { defaultDatabase } from "./routes.ts";
 import { type OpenLogShard, type OpenMapShard, shardFolder } from "./shard-opener.ts";
+import type { SharedCatalogue } from "./shared-catalog.ts";
 import { folderName } from "./slab/slab-name.ts";
 import { checkNewestBlocks } from "./spot-check.ts";
 import { waitingStreams } from "./waiting.ts";
 
 export type OperatorParts = DropParts & {
-  readonly changes: Pick<Databases, "create" | "alter" | "drop">;
+  readonly changes: Pick<Databases, "create" | "alter" | "drop"> &
+    Partial<Pick<SharedCatalogue, "fenceDrops">>;
   /** Those that a start makes, or fits. */
   readonly configured: readonly DatabaseSpec[];
   readonly groups: Groups;
@@ -218,9 +220,11 @@ export class Operator implements StoreOperator {
     if (!isText(name)) throw invalid("the name of a hold", "text");
     if (![...(options.afterUs?.values() ?? [])].every(isWhole)) throw invalid("afterUs", "whole");
     for (const log of database.logs) log.holds.checkRoom(name);
-    await Promise.all(
+    await allEnded(
       database.logFronts.map((log) => log.hold(name, options.afterUs?.get(log.number) ?? 0)),
     );
+    // Behind the hold: a drop that looks later sees it.
+    await this.#changes.fenceDrops?.(database.record);
     await refreshHolds(database);
     return this.#hold(name, database);
   }
@@ -229,7 +233,7 @@ export class Operator implements StoreOperator {
     const open = this.#database(database);
     if (open.placed.some(({ summary }) => summary !== undefined)) await refreshHolds(open);
     this.#hold(name, open);
-    await Promise.all(open.logFronts.map((log) => log.releaseHold(name)));
+    await allEnded(open.logFronts.map((log) => log.releaseHold(name)));
     await refreshHolds(open);
   }
 
@@ -457,6 +461,12 @@ function amountOf(logs: readonly LogShard[]): Amount {
     }
   }
   return { ttvs, sizeBytes };
+}
+
+/** No shard is asked again once the caller has heard of a failure. */
+async function allEnded(orders: readonly Promise<void>[]): Promise<void> {
+  await Promise.allSettled(orders);
+  await Promise.all(orders);
 }
 
 async function refreshHolds({ placed }: OpenDatabase): Promise<void> {
