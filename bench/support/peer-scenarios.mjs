@@ -105,6 +105,10 @@ export const peerScenarios = [
     },
     replay: { about: "replay of that", atLeast: { ratio: 3, peer: "mosquitto" } },
   }),
+  ...stored("-json", ["-s", "1024", "--fill", "json", "-t", "%RUN/%i", "-f", "%RUN/#"], {
+    store: { about: "store of 1 KiB of JSON, which compresses less", countMin: 10_000 },
+    replay: { about: "replay of that" },
+  }),
   pubsub("pairs-w1", ["-q", "1", "-P", "200", "-S", "200", "-w", "1", ...fixed], {
     about: "200 pairs, window 1, clean sessions",
     countMin: 10_000,
