@@ -318,14 +318,16 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
   /** Drops these sealed generations; resolves when that is durable. */
   async drop(numbers: readonly number[]): Promise<void> {
     if (numbers.length === 0) return;
-    await this.#commit({
+    const item = {
       kind: logItemKind.drop,
       sizeBytes: namesBytesMax("") + 4 * numbers.length,
-      encode: (writer) => {
+      encode: (writer: ByteWriter) => {
         writer.varint(numbers.length);
         for (const number of numbers) writer.u32(number);
       },
-    });
+    };
+    // Replay is over: from this item on, numbers are those of the table here.
+    await this.#commit(item, () => this.generations.renumbered.clear());
     const hasNoRoom = this.generations.removeDroppedEarly(this.shard.checkpointUs);
     const checkpoint = this.shard.checkpoint();
     if (hasNoRoom)

@@ -68,7 +68,7 @@ export class Generations {
   /** Everything up to here was in the slabs at the start. */
   readonly #startUs: number;
   /** Rotations replayed after a loss that got other numbers than their entries say. */
-  readonly #renumbered = new Map<number, number>();
+  readonly renumbered = new Map<number, number>();
   /** Reads of slabs that were mended. */
   readonly waits = new CheckpointWaits();
   /** Slabs of a copy that is not switched to may lie beside these. */
@@ -226,7 +226,7 @@ export class Generations {
       "a rotation is prepared before it is applied",
     );
     const generation = this.#table.rotate(timeUs, layoutName, next.generation);
-    if (generation.number !== number) this.#renumbered.set(number, generation.number);
+    if (generation.number !== number) this.renumbered.set(number, generation.number);
     this.#prepared = undefined;
     this.current.end(timeUs);
     const led = this.#cooking === next;
@@ -251,7 +251,7 @@ export class Generations {
   applyDrop(numbers: readonly number[]): MissingSpan[] {
     const gone: MissingSpan[] = [];
     for (const entryNumber of numbers) {
-      const number = this.#renumbered.get(entryNumber) ?? entryNumber;
+      const number = this.renumbered.get(entryNumber) ?? entryNumber;
       const generation = this.#table.readable().find((each) => each.number === number);
       if (generation?.toUs !== undefined) gone.push(this.#leave(generation, "expired"));
     }
