@@ -99,7 +99,15 @@ export class Forwarder implements ShardFronts {
       refused: (error) => this.#refused(error),
     });
     const ask = this.#enter(replica, calls);
-    return new ForwardedLog({ replica, ask, call: (call) => calls.ask(call), version });
+    const { waitMs } = this.#settings;
+    return new ForwardedLog({
+      replica,
+      ask,
+      call: (call) => calls.ask(call),
+      version,
+      clock,
+      waitMs,
+    });
   }
 
   map(replica: MapReplica): MapShard {

@@ -5,7 +5,7 @@
 // No message is stored behind one of its publisher that is fenced
 // (docs/decisions/145-order-behind-a-cut.md).
 
-import { type CodedError, isCodedError } from "../base/index.ts";
+import { type Clock, type CodedError, isCodedError } from "../base/index.ts";
 import type {
   AppendDone,
   AppendRequest,
@@ -56,12 +56,13 @@ export type LogFrontParts = {
   readonly call: (call: ShardCall) => Promise<number>;
   /** Of the cluster, in force: whoever may lead knows what it brings. */
   readonly version: () => number;
+  readonly clock: Clock;
+  /** As long as a request is waited for. */
+  readonly waitMs: number;
 };
 
 /** An entry has stamps and numbers beside the request. */
 const itemOverheadBytes = 1_024;
-/** As of a transaction. */
-const holdAttemptsMax = 8;
 
 export class ForwardedLog implements LogFront {
   readonly #parts: LogFrontParts;
@@ -269,8 +270,10 @@ export class ForwardedLog implements LogFront {
 
   /** One at a time for a hold: they would conflict, and one that is asked again be passed. */
   async #order(request: HoldRequest): Promise<void> {
-    if (this.#parts.version() < versionOf.guardedHolds) return void (await this.#ask(request));
-    const ask = () => this.#askGuarded(request);
+    const { version, clock, waitMs } = this.#parts;
+    if (version() < versionOf.guardedHolds) return void (await this.#ask(request));
+    const endMs = clock.elapsedMs() + waitMs;
+    const ask = () => this.#askGuarded(request, endMs);
     const order = this.#holdOrders.get(request.name)?.then(ask, ask) ?? ask();
     this.#holdOrders.set(request.name, order);
     await order.finally(() => {
@@ -279,14 +282,17 @@ export class ForwardedLog implements LogFront {
   }
 
   /** Asked again only while somebody waits for it (docs/decisions/201-late-orders.md). */
-  async #askGuarded(request: HoldRequest): Promise<void> {
-    for (let attempt = 1; ; attempt++) {
+  async #askGuarded(request: HoldRequest, endMs: number): Promise<void> {
+    const { clock, replica } = this.#parts;
+    while (clock.elapsedMs() < endMs) {
       try {
-        return void (await this.#ask({ ...request, readUs: this.#parts.replica.appliedUs }));
+        return void (await this.#ask({ ...request, readUs: replica.appliedUs }));
       } catch (error) {
-        if (!isCodedError(error, "STORE_TX_CONFLICT") || attempt >= holdAttemptsMax) throw error;
+        if (!isCodedError(error, "STORE_TX_CONFLICT")) throw error;
       }
     }
+    const reason = "other orders for that hold came first, for as long as it could wait";
+    throw storeErrors.proposalRefused({ shard: this.number, reason });
   }
 
   #isDropped(): boolean {

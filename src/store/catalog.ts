@@ -7,7 +7,6 @@
 
 import { isCodedError } from "../base/index.ts";
 import { isSharedFilter, parseTopicFilter } from "../topic/index.ts";
-import type { MapEntry, MapShard } from "./api.ts";
 import type { CatalogueRows, CatalogueTransaction } from "./catalog-rows.ts";
 import { ltsSettingsDefault } from "./core/lts.ts";
 import { storeErrors } from "./errors.ts";
@@ -253,14 +252,12 @@ export async function readNextShard(meta: Pick<CatalogueTransaction, "get">): Pr
 export async function replaceDatabase(
   meta: CatalogueRows,
   name: string,
-  change: (record: DatabaseRecord) => DatabaseRecord | Promise<undefined>,
+  change: (record: DatabaseRecord, tx: CatalogueTransaction) => DatabaseRecord | Promise<undefined>,
 ): Promise<DatabaseRecord> {
   const key = cataloguePrefix + name;
   const { value } = await meta.transact(async (tx) => {
-    const row = await tx.get(key);
-    if (row === undefined) throw storeErrors.databaseMissing({ database: name });
-    const before = parseRecord(name, row.value);
-    const after = await change(before);
+    const before = await readDatabase(tx, name);
+    const after = await change(before, tx);
     if (after === undefined) tx.delete(key);
     else tx.put(key, formatRecord(after));
     return before;
@@ -275,15 +272,14 @@ export function checkMeant({ name, shards }: DatabaseRecord, shard: number | und
   }
 }
 
-/** Its row as it is now. @throws STORE_DATABASE_NOT_FOUND. */
-export async function readMeant(
-  meta: MapShard,
-  { name, shards }: DatabaseRecord,
-): Promise<MapEntry> {
+/** @throws STORE_DATABASE_NOT_FOUND. */
+export async function readDatabase(
+  meta: Pick<CatalogueTransaction, "get">,
+  name: string,
+): Promise<DatabaseRecord> {
   const row = await meta.get(cataloguePrefix + name);
   if (row === undefined) throw storeErrors.databaseMissing({ database: name });
-  checkMeant(parseRecord(name, row.value), shards[0]);
-  return row;
+  return parseRecord(name, row.value);
 }
 
 export async function putDatabase(meta: CatalogueRows, record: DatabaseRecord): Promise<void> {

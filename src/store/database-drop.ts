@@ -15,6 +15,7 @@ import type { TakenId } from "./evidence-rows.ts";
 import type { LogShard } from "./log-shard.ts";
 import type { DatabaseDropOptions, OwedReaders } from "./operator-api.ts";
 import { defaultDatabase } from "./routes.ts";
+import type { SharedCatalogue } from "./shared-catalog.ts";
 
 export const dropCounterHelp = {
   databasesForced: "databases dropped by force while a hold or a backlog needed them",
@@ -23,7 +24,8 @@ export const dropCounterHelp = {
 
 export type DropParts = {
   readonly databases: Databases;
-  readonly changes: Pick<Databases, "drop">;
+  /** A node by itself needs no `lookAtHolds`: it takes none for a database that is barred. */
+  readonly changes: Pick<SharedCatalogue, "drop">;
   readonly evidence: Pick<EvidenceRouter, "handedOn">;
   /** Of the catalogue; only where other nodes change it too. */
   readonly barrier: (() => Promise<void>) | undefined;
@@ -54,25 +56,26 @@ export async function dropDatabase(
 async function dropUnneeded(parts: DropParts, name: string, { owedIn }: DatabaseDropOptions) {
   await parts.barrier?.();
   const database = parts.databases.get(name);
-  const refuseNeeded = async (owed: OwedReaders): Promise<void> => {
-    const unreleased = await unreleasedIn(parts, database);
+  const refuseNeeded = (owed: OwedReaders, unreleased: number): void => {
     const by = describeNeeds({ holds: holdsOf(database), unreleased, ...owed });
     if (by !== "") throw storeErrors.databaseNeeded({ database: name, by });
   };
   await catchUp(parts, database);
   const storedBefore = storedIn(database);
-  await refuseNeeded(await owedBy(database, owedIn));
-  const lastLook = async (): Promise<void> => {
+  refuseNeeded(await owedBy(database, owedIn), await unreleasedIn(parts, database));
+  await parts.databases.barred(database, async () => {
     await catchUp(parts, database);
-    await refuseNeeded(nobody);
+    refuseNeeded(nobody, await unreleasedIn(parts, database));
     if (owedIn !== undefined && storedIn(database) > storedBefore) {
       const by = "those for whom messages are still being stored in it";
       throw storeErrors.databaseNeeded({ database: name, by });
     }
     await keepEvidence(parts, database);
-  };
-  const [shard] = database.record.shards;
-  await parts.databases.barred(database, () => parts.changes.drop(name, shard, lastLook));
+    await parts.changes.drop(name, database.record.shards[0], async () => {
+      await catchUp(parts, database);
+      refuseNeeded(nobody, 0);
+    });
+  });
 }
 
 /** One whose shards have no leader, or cannot be read, must have a way out. */

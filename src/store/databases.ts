@@ -455,10 +455,9 @@ export class Databases {
 
   /**
    * Resolves when the drop is durable; the folders go in the background. `shard`: one of the database
-   * that is meant, and not of a later one of its name. `lastLook` refuses it by throwing.
+   * that is meant, and not of a later one of its name.
    */
-  async drop(name: string, shard?: ShardNumber, lastLook?: () => Promise<void>): Promise<void> {
-    await lastLook?.();
+  drop(name: string, shard?: ShardNumber): Promise<void> {
     return this.#change(async () => {
       const database = this.get(name);
       checkMeant(database.record, shard);

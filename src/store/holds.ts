@@ -29,11 +29,12 @@ export class HoldTable {
   readonly #coming = new Set<Omit<Hold, "lostTtvs">>();
   /** When each was set or released last: complete for all that is later than `#knownFromUs`. */
   readonly #changedUs = new Map<string, number>();
-  #knownFromUs: number | undefined;
+  #knownFromUs = 0;
   #dirty = new Set<string>();
   #flushing: Set<string> | undefined;
 
   async load(store: ShardStore): Promise<void> {
+    this.#knownFromUs = store.checkpoint.timeUs;
     await store.scan(Buffer.from([rowPrefix.hold]), (key, value) => {
       const name = key.toString("utf8", 1);
       this.#holds.set(name, decodeHold(name, value));
@@ -69,9 +70,8 @@ export class HoldTable {
     throw storeErrors.limitReached({ limit: "the number of holds", max: holdsMax });
   }
 
-  /** Whether it may have been set or released since. Nothing is cooked or applied behind `lastUs`. */
-  isChangedSince(name: string, readUs: number, lastUs: number): boolean {
-    this.#knownFromUs ??= lastUs;
+  /** Whether it may have been set or released since. */
+  isChangedSince(name: string, readUs: number): boolean {
     return readUs < Math.max(this.#knownFromUs, this.#changedUs.get(name) ?? 0);
   }
 
@@ -79,8 +79,8 @@ export class HoldTable {
   changed(name: string, timeUs: number): void {
     this.#changedUs.set(name, Math.max(timeUs, this.#changedUs.get(name) ?? 0));
     if (this.#changedUs.size <= 2 * holdsMax) return;
+    this.#knownFromUs = Math.max(this.#knownFromUs, ...this.#changedUs.values());
     this.#changedUs.clear();
-    this.#knownFromUs = undefined;
   }
 
   applyHold(name: string, afterUs: number, timeUs: number): void {

@@ -266,9 +266,7 @@ export class LedLog implements LogReplica {
 
   /** @throws STORE_TX_CONFLICT. */
   #checkUnchanged({ name, readUs }: { name: string; readUs?: number }): void {
-    const { holds, shard, appliedUs } = this.#log;
-    const lastUs = Math.max(appliedUs, shard.cookedUs);
-    if (readUs === undefined || !holds.isChangedSince(name, readUs, lastUs)) return;
+    if (readUs === undefined || !this.#log.holds.isChangedSince(name, readUs)) return;
     throw storeErrors.txConflict({ attempts: 1 });
   }
 

@@ -58,7 +58,7 @@ import { checkNewestBlocks } from "./spot-check.ts";
 import { waitingStreams } from "./waiting.ts";
 
 export type OperatorParts = DropParts & {
-  readonly changes: Pick<Databases, "create" | "alter" | "drop"> &
+  readonly changes: Pick<Databases, "create" | "alter"> &
     Partial<Pick<SharedCatalogue, "fenceDrops">>;
   /** Those that a start makes, or fits. */
   readonly configured: readonly DatabaseSpec[];

@@ -28,7 +28,7 @@ import {
   isSame,
   type Origin,
   readCatalogue,
-  readMeant,
+  readDatabase,
   readNextShard,
   replaceDatabase,
 } from "./catalog.ts";
@@ -60,6 +60,8 @@ export type SharedCatalogueParts = {
   readonly onFailure: (error: CodedError) => void;
 };
 
+/** Of keys without a row: a hold deletes, a drop reads (docs/decisions/201-late-orders.md). */
+const fencePrefix = "fence/";
 const retryMs = 50;
 /** Longer than an election. */
 const settleMsMax = 15_000;
@@ -151,31 +153,31 @@ export class SharedCatalogue {
     return database;
   }
 
-  /** `lastLook` is part of the transaction: whoever writes the record behind it has it taken again. */
-  async drop(name: string, shard?: ShardNumber, lastLook?: () => Promise<void>): Promise<void> {
+  /**
+   * `lookAtHolds` refuses it by throwing. It is part of the transaction, and so has to be short: a
+   * hold that comes behind it has it taken again.
+   */
+  async drop(name: string, shard?: ShardNumber, lookAtHolds?: () => Promise<void>): Promise<void> {
     if (builtInDatabases.includes(name)) throw storeErrors.databaseBuiltIn({ database: name });
     await this.#beforeChange();
-    await replaceDatabase(this.#meta(), name, async (record) => {
+    await replaceDatabase(this.#meta(), name, async (record, tx) => {
       checkMeant(record, shard);
-      await lastLook?.();
+      if (lookAtHolds === undefined) return;
+      await tx.get(fencePrefix + name);
+      await lookAtHolds();
     });
     await this.#following;
   }
 
   /**
-   * No drop that has taken its last look by now is committed: the record is written as it is, unless
-   * somebody writes it sooner, which does as well. @throws STORE_DATABASE_NOT_FOUND where a drop did.
+   * No drop that has looked at the holds by now is committed.
+   * @throws STORE_DATABASE_NOT_FOUND where one was sooner.
    */
-  async fenceDrops(record: DatabaseRecord): Promise<void> {
-    if (builtInDatabases.includes(record.name)) return;
+  async fenceDrops({ name, shards }: DatabaseRecord): Promise<void> {
+    if (builtInDatabases.includes(name)) return;
+    await this.#meta().transact(async (tx) => tx.delete(fencePrefix + name));
     await this.#pass();
-    const { key, value, timeUs } = await readMeant(this.#meta(), record);
-    const error = await new Promise<CodedError | undefined>((done) => {
-      this.#meta().write([{ key, value }], [{ key, timeUs }], done);
-    });
-    if (error === undefined) return;
-    if (error.code !== "STORE_GUARD_FAILED") throw error;
-    await readMeant(this.#meta(), record);
+    checkMeant(await readDatabase(this.#meta(), name), shards[0]);
   }
 
   /** Nothing is opened or closed by it when this resolves. */

@@ -2,8 +2,11 @@
 // (docs/decisions/201-late-orders.md).
 
 import { afterEach, expect, test, vi } from "vitest";
+import { sleep } from "../../src/base/index.ts";
 import { ForwardQueue } from "../../src/cluster/core/forward-queue.ts";
 import { releaseVersions, versionOf } from "../../src/cluster/index.ts";
+import { Databases } from "../../src/store/databases.ts";
+import { PlacedLog } from "../../src/store/far/placed-log.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
 import { append, appendRequest } from "../support/store-calls.ts";
 
@@ -92,7 +95,7 @@ test("a hold that a drop passes before it is answered is refused", async () => {
   const { ask } = ForwardQueue.prototype;
   const asking = vi.spyOn(ForwardQueue.prototype, "ask");
   asking.mockImplementation(function (this: ForwardQueue, ...all) {
-    if (all[0].kind !== "write") return ask.apply(this, all);
+    if (all[0].kind !== "commit") return ask.apply(this, all);
     asking.mockRestore();
     const dropped = at(other).dropDatabase(database, { force: true });
     void dropped.then(() => ask.apply(this, all));
@@ -133,12 +136,12 @@ test.each([false, true])(
 
 test("orders for holds at all nodes at once all come through", async () => {
   const { home, clock } = await start();
-  const names = Array.from({ length: 20 }, (_, place) => `h${place % 10}`);
+  const names = Array.from({ length: 40 }, (_, place) => `h${place % 2}`);
   const holds = cluster.machines.flatMap((each) =>
     names.map((name) => at(each).hold(name, { database })),
   );
   await clock.complete(Promise.all(holds));
-  expect(at(home).holds()).toHaveLength(10);
+  expect(at(home).holds()).toHaveLength(2);
 });
 
 test("orders of one node for one hold count in their order", async () => {
@@ -147,6 +150,70 @@ test("orders of one node for one hold count in their order", async () => {
     at(home).hold("h", { database, afterUs: new Map([[shard, afterUs]]) });
   await clock.complete(Promise.all(Array.from({ length: 20 }, (_, place) => move(place + 1))));
   expect(at(home).holds()[0]!.afterUs.get(shard)).toBe(20);
+});
+
+test("an order for a hold that nobody else has touched is asked once", async () => {
+  const { home, other, clock } = await start();
+  const mend = cluster.cut(home);
+  await clock.complete(append(other.parts!.store, appendRequest("m/1", "unseen")));
+  const asking = vi.spyOn(ForwardQueue.prototype, "ask");
+  const held = at(home).hold("h", { database });
+  mend();
+  await clock.complete(held);
+  expect(asking.mock.calls.filter(([{ kind }]) => kind === "hold")).toHaveLength(1);
+});
+
+test("orders for one hold do not add their waits up at a node without a majority", async () => {
+  const { home, other, clock } = await start();
+  const mend = cluster.cut(home);
+  const orders = Array.from({ length: 10 }, () => at(home).hold("h", { database }));
+  const ended = vi.fn();
+  for (const order of orders) order.catch(ended);
+  await clock.advance(31_000);
+  expect(ended).toHaveBeenCalledTimes(10);
+  await clock.complete(at(other).hold("h", { database }));
+  await clock.complete(at(other).releaseHold("h", database));
+  mend();
+  await clock.advance(15_000);
+  expect(at(other).holds()).toEqual([]);
+});
+
+test.each(["alter", "forced drop"])("a hold that moves and moves stops no %s", async (what) => {
+  const { home, other, clock } = await start();
+  // As from a node that is 20 ms away.
+  const { ask } = ForwardQueue.prototype;
+  vi.spyOn(ForwardQueue.prototype, "ask").mockImplementation(function (this: ForwardQueue, ...all) {
+    if (all[0].kind === "commit") clock.schedule(20, () => ask.apply(this, all));
+    else ask.apply(this, all);
+  });
+  const move = async () => {
+    for (let count = 0; count < 100; count++) await at(other).hold("h", { database });
+  };
+  const moving = Promise.allSettled([move()]);
+  const change = { retention: { bytes: 1e9 } };
+  if (what === "alter") await clock.complete(at(home).alterDatabase(database, change));
+  else await clock.complete(at(home).dropDatabase(database, { force: true }));
+  await clock.complete(moving);
+});
+
+test("a drop whose looks at evidence are slow comes through while `meta` is written", async () => {
+  const { home, other, clock } = await start();
+  vi.spyOn(PlacedLog.prototype, "unreleased").mockImplementation(async () => {
+    for (let second = 0; second < 8; second++) {
+      await other.parts!.store.meta.transact(async (tx) => tx.put("any", Buffer.from("v")));
+      await sleep(clock, 1_000);
+    }
+    return 0;
+  });
+  await clock.complete(at(home).dropDatabase(database), 120_000);
+});
+
+test("a hold has no node look at its catalogue and its folders", async () => {
+  const { home, clock } = await start();
+  const sweep = vi.spyOn(Databases.prototype, "sweep");
+  await clock.complete(at(home).hold("h", { database }));
+  await clock.advance(1_000);
+  expect(sweep).not.toHaveBeenCalled();
 });
 
 test("below its version no order for a hold names a time, and a hold stops a late drop", async () => {
