@@ -12,7 +12,11 @@ export type OpenOptions = PersistenceOptions & {
 
 const optionTypes = { name: "string", acks: "string", logger: "object" };
 
-/** Over a store that stays its owner's: that of a node, or one opened by `openLocalStore`. */
+/**
+ * Over a store that stays its owner's: that of a node by itself, or one opened by `openLocalStore`.
+ *
+ * @throws AEDES_ARGUMENT_INVALID for the store of a member of a cluster.
+ */
 export function createPersistence(
   store: Pick<Store, "state">,
   options: PersistenceOptions = {},

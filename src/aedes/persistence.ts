@@ -55,7 +55,8 @@ export type PersistenceOptions = {
 };
 
 export type PersistenceComponents = {
-  readonly store: Pick<Store, "state">;
+  /** Of one process, not of a member of a cluster. */
+  readonly store: Pick<Store, "state"> & Partial<Pick<Store, "isShared">>;
   /** Called at the end of `destroy`. */
   readonly close?: () => Promise<void>;
   readonly clock?: Clock;
@@ -85,10 +86,13 @@ export class StorePersistence {
   #early: EarlyStores | undefined;
   #destroyed: Promise<void> | undefined;
 
-  /** @throws as `checkValues`. */
+  /** @throws as `checkValues`; AEDES_ARGUMENT_INVALID for the store of a cluster. */
   constructor(components: PersistenceComponents, options: PersistenceOptions = {}) {
     const { name = "default", acks = "durable" } = options;
     checkValues(options);
+    // There a write that has failed may be applied later, behind its repeat or another node's.
+    const isAlone = components.store.isShared !== true;
+    demand(isAlone, "a persistence", "it cannot use the store of a cluster; see `openPersistence`");
     const logger = guardLogger(options.logger ?? silentLogger);
     this.#components = components;
     this.#logger = logger;
