@@ -52,6 +52,8 @@ export class RetentionKeeper {
   readonly #dropping = new Map<LogShard, number>();
   /** The last drop by age: its generation, and the monotonic time of its last attempt. */
   readonly #aged = new Map<LogShard, { readonly number: number; readonly atMs: number }>();
+  /** The last generation that is logged and counted: its drop may fail, and be tried again. */
+  readonly #told = new WeakMap<LogShard, number>();
   /** Databases whose shards at other nodes are being asked for their sizes. */
   readonly #asking = new Set<string>();
   readonly #startedMs: number;
@@ -113,13 +115,12 @@ export class RetentionKeeper {
     if (!this.#isDue(toUs, (nowUs) => nowUs - toUs >= retention.ageMs * 1_000)) return;
     const nowMs = this.#parts.clock.elapsedMs();
     const last = this.#aged.get(log);
-    // One whose drop has failed has had its wait, and is logged and counted already.
+    // One whose drop has failed has had its wait.
     const isRepeat = last?.number === oldest.number;
     const waitMs = isRepeat ? 0 : dropWaitMs(oldest, retention.ageMs, last === undefined);
     if (nowMs - (last?.atMs ?? this.#startedMs) < waitMs) return;
     this.#aged.set(log, { number: oldest.number, atMs: nowMs });
-    if (isRepeat) this.#drop(log, [oldest]);
-    else this.#expire(log, [oldest], "age");
+    this.#expire(log, [oldest], "age");
   }
 
   /**
@@ -193,6 +194,8 @@ export class RetentionKeeper {
   #expire(log: LogShard, generations: readonly Generation[], by: "age" | "bytes"): void {
     const { counters, logger } = this.#parts;
     for (const generation of generations) {
+      if (generation.number <= (this.#told.get(log) ?? 0)) continue;
+      this.#told.set(log, generation.number);
       counters.generationsExpired++;
       const [{ number }, { ttvs }] = [generation, totalOf(generation)];
       logger.info("store.generation_expired", { shard: log.number, number, by, ttvs });

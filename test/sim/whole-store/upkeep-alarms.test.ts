@@ -97,3 +97,23 @@ test("a drop by age that fails is tried at each look and is an alarm; the next o
   await m.clock.advance(180_000);
   expect(oldest()).toBe(3);
 });
+
+test("a drop by bytes that fails is logged and counted once, however often it is tried", async () => {
+  const { m, store, alarmsAfter } = await boot();
+  const expired = () => m.events.filter(({ event }) => event === "store.generation_expired");
+  for (const topic of ["a", "b"]) {
+    await put(m, store, topic, "x".repeat(110_000));
+    await m.clock.advance(2_000);
+  }
+  using drop = vi.spyOn(LogShard.prototype, "drop");
+  drop.mockRejectedValue(storeErrors.proposalRefused({ shard: 3, reason: "no room" }));
+  const retention = { ageMs: 0, bytes: 150_000 };
+  await m.clock.complete(store.operator.alterDatabase("messages", { retention }));
+  expect(await alarmsAfter(150_000)).toMatchObject([{ name: "retention_fails" }]);
+  expect(expired()).toHaveLength(1);
+  drop.mockRestore();
+  await put(m, store, "c", "x".repeat(110_000));
+  await m.clock.advance(5_000);
+  expect(store.operator.generations(store.logShards[0]!)[0]?.number).toBe(3);
+  expect(expired()).toMatchObject([{ fields: { number: 1 } }, { fields: { number: 2 } }]);
+});
