@@ -47,6 +47,11 @@ export class CommitClock {
     this.#store = store;
   }
 
+  /** The next item gets this time or a later one. */
+  get nowUs(): number {
+    return Math.max(this.#lastUs, this.#store.read().nowUs);
+  }
+
   /** A time that was given before: found at start, replayed, or given by another leader. */
   learn(timeUs: number): void {
     this.#lastUs = Math.max(this.#lastUs, timeUs);

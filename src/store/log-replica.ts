@@ -235,7 +235,7 @@ export class LedLog implements LogReplica {
           });
           break;
         case "open_writer":
-          log.writers.decideOpen(request.name, log.appliedUs);
+          log.writers.decideOpen(request.name, log.shard.nowUs());
           this.#cook(logItemKind.openWriter, request.name, (to) => to.string(request.name));
           break;
         case "close_writer":

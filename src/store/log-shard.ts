@@ -276,7 +276,7 @@ export class LogShard implements ShardMachine, ShardSource, LogFront {
     const sizeBytes = namesBytesMax(name);
     const refusal = this.shard.refusal ?? this.shard.sizeError(sizeBytes);
     if (refusal !== undefined) throw refusal;
-    this.writers.decideOpen(name, this.appliedUs, countMax);
+    this.writers.decideOpen(name, this.shard.nowUs(), countMax);
     const encode = (writer: ByteWriter): void => void writer.string(name);
     return this.#commit({ kind: logItemKind.openWriter, sizeBytes, encode });
   }

@@ -67,6 +67,7 @@ export class Shard {
   readonly number: number;
   /** Commit time of the last item that this process has cooked. */
   cookedUs = 0;
+  readonly nowUs = (): number => this.#parts.time.nowUs;
   readonly #parts: ShardParts;
   readonly #waiting: WaitingEntry[] = [];
   #open: OpenEntry | undefined;
@@ -209,8 +210,7 @@ export class Shard {
 
   /**
    * Gives the item its commit time and puts it into the open entry.
-   * REQUIRES: everything that decides about the item has been decided against proposed state;
-   * `sizeError` had nothing to say.
+   * REQUIRES: the item is decided against proposed state; `sizeError` had nothing to say.
    */
   cook(item: Item): number {
     assert(this.refusal === undefined, "cooking on a shard that takes nothing");

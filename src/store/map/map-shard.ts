@@ -318,7 +318,7 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
     const sizeBytes = namesBytesMax(name);
     const refusal = this.shard.refusal ?? this.shard.sizeError(sizeBytes);
     if (refusal !== undefined) throw refusal;
-    this.#writers.decideOpen(name, this.appliedUs, nodeWritersMax);
+    this.#writers.decideOpen(name, this.shard.nowUs(), nodeWritersMax);
     return new Promise((resolve, reject) => {
       const timeUs = this.shard.cook({
         kind: mapItemKind.openWriter,
