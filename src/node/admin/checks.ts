@@ -2,7 +2,7 @@
 // no new clients; `warning` that somebody should look.
 
 import type { Check } from "../../admin/index.ts";
-import { type Clock, type Disk, describeSize } from "../../base/index.ts";
+import { type Clock, type DiskSpace, describeSize } from "../../base/index.ts";
 import type { Alarm } from "../../store/index.ts";
 import type { Viewed } from "./view.ts";
 
@@ -21,7 +21,7 @@ export async function nodeChecks(view: Viewed): Promise<Check[]> {
   return [
     ...(member === undefined ? [] : [clusterCheck(member, ready.rulesAlarms?.()[0])]),
     ...(member !== undefined && broker === undefined ? [] : [listenerCheck(listeners, broker)]),
-    await diskCheck(view.disk, view.dataDir.path),
+    diskCheck(await view.volume.read()),
     logCheck(log),
     storeCheck(store.refusal),
     clockCheck(view.clock),
@@ -66,8 +66,11 @@ function clusterCheck(member: NonNullable<Ready["member"]>, unconfirmed?: Alarm)
   return { name: "cluster", state: "warning", message };
 }
 
-export async function diskCheck(disk: Disk, dir: string): Promise<Check> {
-  const { freeBytes, totalBytes, type } = await disk.space(dir);
+export function diskCheck(space: DiskSpace | undefined): Check {
+  if (space === undefined) {
+    return { name: "disk", state: "failed", message: "the volume does not answer" };
+  }
+  const { freeBytes, totalBytes, type } = space;
   const isLow = freeBytes < freeBytesLow && freeBytes < totalBytes * freeShareLow;
   const free = `${describeSize(freeBytes)} free of ${describeSize(totalBytes)}`;
   if (type === "tmpfs" || type === "ramfs") {

@@ -39,7 +39,10 @@ type Advice = Doctor["checks"][number];
 /** Of a directory that this process has not opened. */
 export function examineDirectory(settings: Settings, clock: Clock): Promise<Doctor> {
   const dir = settings.data.dir;
-  const checks = async (): Promise<Check[]> => [await diskCheck(nodeDisk, dir), clockCheck(clock)];
+  const checks = async (): Promise<Check[]> => [
+    diskCheck(await nodeDisk.space(dir)),
+    clockCheck(clock),
+  ];
   return examine({ dir, disk: nodeDisk, clock, settings, checks, listeners: undefined });
 }
 

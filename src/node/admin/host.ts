@@ -31,6 +31,7 @@ import { metricSources } from "./metric-sources.ts";
 import { RetentionWatch } from "./retention-watch.ts";
 import { runningPartsOf } from "./running.ts";
 import type { ReadyParts, Viewed } from "./view.ts";
+import { VolumeLook } from "./volume-look.ts";
 
 export type NodeViewParts = {
   readonly settings: Settings;
@@ -45,6 +46,7 @@ export class NodeView implements AdminHost, Viewed {
   readonly dataDir: DataDir;
   readonly clock: Clock;
   readonly disk: Disk;
+  readonly volume: VolumeLook;
   readonly reload: AdminHost["reload"];
   readonly #configuration: ConfigurationView | undefined;
   readonly #loop = new LoopDelay();
@@ -66,6 +68,7 @@ export class NodeView implements AdminHost, Viewed {
     this.dataDir = parts.dataDir;
     this.clock = parts.clock;
     this.disk = parts.disk;
+    this.volume = new VolumeLook(parts, parts.dataDir);
     this.#configuration = parts.configuration;
     this.reload = parts.configuration && ((dryRun) => this.#reload(dryRun));
     this.#startedUs = parts.clock.wallUs();
@@ -228,7 +231,7 @@ export class NodeView implements AdminHost, Viewed {
 
   async facts(): Promise<StatusFacts> {
     const { siteId, path } = this.dataDir;
-    const space = await this.disk.space(path);
+    const space = (await this.volume.read()) ?? this.volume.last;
     const broker = this.#ready?.broker;
     const counters = broker?.counters;
     const sum = (names: ReadonlyArray<keyof NonNullable<typeof counters>>): number =>

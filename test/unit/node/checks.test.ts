@@ -6,7 +6,7 @@ import type { Viewed } from "../../../src/node/admin/view.ts";
 const gib = 2 ** 30;
 
 type Look = {
-  readonly space?: object;
+  readonly space?: object | "hangs";
   readonly member?: object;
   readonly log?: object;
   readonly refusal?: Error;
@@ -25,11 +25,11 @@ async function checked({
   wallMs = Date.UTC(2026, 1, 1),
 }: Look) {
   const clock = new SimClock();
-  const roomy = { freeBytes: 50 * gib, totalBytes: 100 * gib, type: "ext4", ...space };
+  const roomy = { freeBytes: 50 * gib, totalBytes: 100 * gib, type: "ext4", ...Object(space) };
   const view = {
     clock: { ...clock, wallUs: () => wallMs * 1000 },
     dataDir: { path: "data" },
-    disk: { space: async () => roomy },
+    volume: { read: async () => (space === "hangs" ? undefined : roomy) },
     alarms: () => alarms,
     ready: {
       log: { failure: undefined, full: false, damage: [], sizeBytes: 7, ...log },
@@ -63,6 +63,11 @@ test("a member that holds deliveries back for its rules is to get no new clients
   expect((await checked({ member })).cluster).toEqual(["ok", "n1"]);
   const rulesAlarms = [{ message: "messages wait" }];
   expect((await checked({ member, rulesAlarms })).cluster).toEqual(["failed", "n1: messages wait"]);
+});
+
+test("a volume that does not answer is a failure", async () => {
+  const { disk } = await checked({ space: "hangs" });
+  expect(disk).toEqual(["failed", "the volume does not answer"]);
 });
 
 test("a volume that runs out, or is memory, is a warning", async () => {
