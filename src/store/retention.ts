@@ -51,7 +51,7 @@ export class RetentionKeeper {
   /** The last generation of a drop that is under way: nothing else shall go for their bytes. */
   readonly #dropping = new Map<LogShard, number>();
   /** The last drop by age: its generation, and the monotonic time of its last attempt. */
-  readonly #aged = new Map<LogShard, { readonly number: number; readonly atMs: number }>();
+  readonly #aged = new WeakMap<LogShard, { readonly number: number; readonly atMs: number }>();
   /** The last generation that is logged and counted: its drop may fail, and be tried again. */
   readonly #told = new WeakMap<LogShard, number>();
   /** Databases whose shards at other nodes are being asked for their sizes. */
