@@ -94,7 +94,7 @@ test("two members form a cluster over TLS, and what one is told the other has", 
       await first.call("POST", "/databases", { name: "more", shards: 1 });
       const altered = await second.call("PATCH", "/databases/more", { topics: ["m/#"] });
       expect(altered).toMatchObject({ name: "more", topics: ["m/#"] });
-      expect(await second.call("POST", "/cluster/upgrade")).toEqual({ version: 9 });
+      expect(await second.call("POST", "/cluster/upgrade")).toEqual({ version: 10 });
       const headers = { authorization: `Bearer ${first.key}` };
       const metrics = await (await fetch(`${first.url}/metrics`, { headers })).text();
       expect(metrics).toMatch(/^flagstone_cluster_link_dialled_total [1-9]/m);
