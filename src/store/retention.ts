@@ -200,10 +200,6 @@ export class RetentionKeeper {
       const [{ number }, { ttvs }] = [generation, totalOf(generation)];
       logger.info("store.generation_expired", { shard: log.number, number, by, ttvs });
     }
-    this.#drop(log, generations);
-  }
-
-  #drop(log: LogShard, generations: readonly Generation[]): void {
     const numbers = generations.map(({ number }) => number);
     this.#dropping.set(log, Math.max(...numbers));
     this.#step(log, log.drop(numbers), this.#dropping);
