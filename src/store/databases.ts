@@ -300,8 +300,8 @@ export class Databases {
   }
 
   /**
-   * Undefined where a body is gone. The first of each stream goes ahead: the rows that it looks up
-   * mostly lead to the others too. Rejects with STORE_ARGUMENT_INVALID.
+   * Undefined where a body is gone, or goes while it is read. The first of each stream goes ahead:
+   * the rows that it looks up mostly lead to the others too. Rejects with STORE_ARGUMENT_INVALID.
    */
   fetch(refs: readonly TtvRef[]): Promise<Array<Ttv | undefined>> {
     const firsts = new Map<string, Promise<unknown> | undefined>();
@@ -318,7 +318,10 @@ export class Databases {
 
   #fetch(ref: TtvRef): Promise<Ttv | undefined> | undefined {
     const log = this.sources.find(({ number }) => number === ref.shard);
-    if (log === undefined || (isWhole(ref.stream) && isWhole(ref.timeUs))) return log?.fetch(ref);
+    if (log === undefined) return undefined;
+    const failed = (error: Error) =>
+      this.sources.includes(log) ? Promise.reject(error) : undefined;
+    if (isWhole(ref.stream) && isWhole(ref.timeUs)) return log.fetch(ref).catch(failed);
     return Promise.reject(invalid("stream and time of a reference", "whole"));
   }
 
