@@ -20,6 +20,8 @@ type Writer = {
   fenced: boolean;
   /** Last sequence that was decided. */
   decided: number;
+  /** Last that was applied: the same on all replicas. */
+  applied: number;
   /** Commit times of the last sequences that were applied. */
   readonly results: Map<number, number>;
   /** Of those that did nothing: why. */
@@ -125,6 +127,7 @@ export class WriterTable {
     const writer = this.#writers.get(stamp.name);
     if (writer === undefined || writer.epoch !== stamp.epoch) return;
     writer.decided = Math.max(writer.decided, stamp.sequence);
+    writer.applied = Math.max(writer.applied, stamp.sequence);
     writer.results.set(stamp.sequence, timeUs);
     if (refusal !== 0) writer.refusals.set(stamp.sequence, refusal);
     writer.results.delete(stamp.sequence - writerResultsMax);
@@ -162,7 +165,7 @@ export class WriterTable {
   depose(reason: CodedError): void {
     for (const writer of this.#writers.values()) {
       writer.fenced = false;
-      writer.decided = Math.max(0, ...writer.results.keys());
+      writer.decided = writer.applied;
       for (const sequence of [...writer.waiters.keys()]) {
         tellWaiters(writer, sequence, { error: reason, ...nothing });
       }
@@ -245,17 +248,17 @@ function decodeWriter(bytes: Buffer): Writer {
   for (let left = version === 1 ? 0 : reader.varint(); left > 0; left--) {
     refusals.set(reader.varint(), reader.varint());
   }
-  return { ...createWriter(epoch), decided, results, refusals };
+  return { ...createWriter(epoch), decided, applied: decided, results, refusals };
 }
 
-/** Results are kept in the order of their times. */
+/** Not by what is decided, which only a leader knows: all replicas have to drop the same. */
 function lastUseUs(writer: Writer): number {
-  return Math.max(writer.epoch, writer.results.get(writer.decided) ?? 0);
+  return Math.max(writer.epoch, writer.results.get(writer.applied) ?? 0);
 }
 
 function createWriter(epoch: number): Writer {
   const [results, refusals, waiters] = [new Map(), new Map(), new Map()];
-  return { epoch, fenced: false, decided: 0, results, refusals, waiters };
+  return { epoch, fenced: false, decided: 0, applied: 0, results, refusals, waiters };
 }
 
 type Told = {

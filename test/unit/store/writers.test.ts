@@ -119,6 +119,19 @@ test("a full table makes room from writers that were idle for a day, or refuses"
   expect(next.decide({ name: "w5", epoch: 1_000_000, sequence: 1 }, never)).toBe("new");
 });
 
+test("who is idle goes by what is applied: a leader keeps the writers that its followers keep", () => {
+  const [leader, follower] = [opened(), opened()];
+  const laterUs = 2 * writerIdleUsMax;
+  for (const table of [leader, follower]) {
+    table.applyResult(stamp(1), laterUs);
+    for (let n = 1; n < writersMax; n++) table.applyOpen(`w${n}`, laterUs);
+  }
+  leader.decide(stamp(2), never);
+  expect(() => leader.decideOpen("one more", laterUs)).toThrow("limited");
+  for (const table of [leader, follower]) table.applyOpen("node 2.1", laterUs + 1);
+  expect([leader.resultOf(stamp(1)), follower.resultOf(stamp(1))]).toEqual([laterUs, laterUs]);
+});
+
 test("a closed writer is forgotten, durably: its name makes room and its stamps are refused", async () => {
   const kv = new KvBench(1);
   const store = await kv.openShardStore();
