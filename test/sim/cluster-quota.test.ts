@@ -58,8 +58,19 @@ test.each(["goes on", "is cut off"])(
     const shard = store.logShards[0]!;
     const put = () => clock.complete(append(store, appendRequest("a", "x".repeat(100_000))));
     await clock.advance(20_000);
+    const statusAt = (machine: MqttMachine) => machine.parts!.member!.host.group(shard)!.status();
     for (let n = 0; n < 20; n++) await put();
-    behind.die("kill");
+    await clock.advance(1_000);
+    // It takes one more entry, and no leader hears of that: none can tell it that it is committed.
+    const known = statusAt(behind).lastIndex;
+    const silences = ["a", "b"].map((to) => cluster.network.silence(behind.name, to));
+    const stored = append(store, appendRequest("a", "x"));
+    await clock.runUntil(() => statusAt(behind).lastIndex > known, 1_000);
+    behind.deafen(shard);
+    await clock.complete(stored);
+    await clock.advance(100);
+    behind.die("power");
+    for (const end of silences) end();
     await clock.advance(6_000);
     for (let n = 0; n < 70; n++) await put().then(() => clock.advance(100));
 
@@ -72,11 +83,11 @@ test.each(["goes on", "is cut off"])(
       while (isSlow) await sleep(clock, 500);
       return slab.apply(this, question);
     });
-    const statusAt = (machine: MqttMachine) => machine.parts!.member!.host.group(shard)!.status();
     behind.begin();
     await clock.advance(20_000);
     const { lastIndex, commit } = statusAt(behind);
-    expect(lastIndex).toBeGreaterThan(commit);
+    expect(lastIndex).toBe(known + 1);
+    expect(commit).toBeLessThan(lastIndex);
     for (let n = 1; n <= 80; n++) {
       const row = Buffer.alloc(mib / 4, n);
       await clock.complete(store.state("owner").transact(async (tx) => tx.put("row", row)));
