@@ -62,6 +62,8 @@ export type Io = {
   outliveReader(): void;
   /** For the last moment of the process, also behind a fault. */
   atExit?(last: () => void): void;
+  /** A call hangs that nobody needs: the exit is not to wait for its thread. */
+  abandonThreads?(): void;
   /** The node of this process has begun to serve. */
   serving?(): void;
   /** Where the node owns its process. */

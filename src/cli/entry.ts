@@ -15,6 +15,7 @@ process.title = ["flagstone", ...(process.argv[2]?.match(/^[a-z]+$/) ?? [])].joi
 process.umask(0o077);
 
 let needsReader = true;
+let hasStuckThreads = false;
 /** Of the command, once it has ended: its output may still wait for a reader then. */
 let exitCode: number = exitCodes.ok;
 const isToFile = fstatSync(1).isFile();
@@ -36,6 +37,9 @@ const io: Io = {
     else process.stdout.write(text);
   },
   atExit: (last) => void process.once("exit", last),
+  abandonThreads: () => {
+    hasStuckThreads = true;
+  },
   flushed: () => {
     if (process.stdout.writableLength === 0) return undefined;
     // After an error nothing has left, and the process ends.
@@ -60,7 +64,7 @@ process.stdout.on("error", onOutputError);
 // With standard error gone there is nobody left to tell.
 process.stderr.on("error", () => undefined);
 
-process.on("uncaughtException", (error) => process.exit(reportError(error, io)));
+process.on("uncaughtException", (error) => exit(reportError(error, io)));
 
 // Behind the start: Node compiles its own modules anew once a flag of V8 has changed.
 const isHeapSet = process.execArgv.some((flag) => /^--heap[-_]growing/.test(flag));
@@ -85,7 +89,22 @@ clearInterval(whileRunning);
 // From here on a signal ends the process, also where a write blocks its exit.
 for (const signal of ["SIGINT", "SIGTERM"]) process.removeAllListeners(signal);
 if (needsReader) await readerHasAll();
-process.exit(exitCode);
+exit(exitCode);
+
+/**
+ * Node's exit waits for each thread of its pool, and a signal has no exit code. A program that takes
+ * the place of this one has none of its threads.
+ */
+function exit(code: number): never {
+  if (hasStuckThreads) {
+    try {
+      process.execve?.(process.execPath, ["flagstone", "-e", `process.exitCode = ${code}`]);
+    } finally {
+      io.killNow();
+    }
+  }
+  process.exit(code);
+}
 
 /** Node's own stream takes a part for the whole where the volume fills up. */
 function writeWhole(text: string | Uint8Array): void {
@@ -99,9 +118,9 @@ function writeWhole(text: string | Uint8Array): void {
 /** A reader that has seen enough (`| head -1`) is no fault, and no reason for a node to stop. */
 function onOutputError(error: NodeJS.ErrnoException): void {
   if (!needsReader) return;
-  if (error.code === "EPIPE") process.exit(exitCode);
+  if (error.code === "EPIPE") exit(exitCode);
   io.error(`cannot write to standard output: ${error.message}\n`);
-  process.exit(exitCodes.failed);
+  exit(exitCodes.failed);
 }
 
 /** A pipe takes so much at once; what waits for a slow reader would be lost. */

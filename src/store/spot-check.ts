@@ -49,12 +49,17 @@ const copiesBytesMax = 256 * 1024 * 1024;
  * The checksums of the copies that checkpoints leave beside each shard's stores, which cannot be opened
  * without being changed. Changes nothing. `dir`: of all databases. @throws DISK_*.
  */
-export async function checkCopies(disk: Disk, dir: string): Promise<SpotCheck> {
+export async function checkCopies(
+  disk: Disk,
+  dir: string,
+  onFile?: () => void,
+): Promise<SpotCheck> {
   let [read, sizeBytes] = [0, 0];
   const damaged = new Set<number>();
   for await (const { shard, path } of copiesAndPartsIn(disk, dir)) {
     if (sizeBytes >= copiesBytesMax) break;
     const bytes = await unlessGone(readFile(disk, path));
+    onFile?.();
     if (bytes === undefined) continue;
     read++;
     sizeBytes += bytes.length;

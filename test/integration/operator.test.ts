@@ -330,6 +330,18 @@ describe("an operator", () => {
       }
     }));
 
+  test("with a data directory that hangs: doctor says so, does the rest, and exits with 1", () =>
+    withTemporaryFolder(async (folder) => {
+      const config = join(folder, "flagstone.yaml");
+      await writeFile(config, "listeners: {tcp: {port: 0}}\n");
+      // Its opening waits for a writer, in a thread that an ordinary exit waits for.
+      execFileSync("mkfifo", [join(folder, "FLAGSTONE")]);
+      const ended = await runFlagstone(["doctor", "--data", folder, "--config", config]);
+      expect(ended).toMatchObject({ code: 1, stderr: "" });
+      expect(ended.stdout).toMatch(/FAILED +stored: the volume of data.dir does not answer/);
+      expect(ended.stdout).toContain("ports: all are free");
+    }));
+
   test("sees the node drain: not ready, then gone", () =>
     operated(async ({ broker, url }) => {
       const clients = await Promise.all(

@@ -104,7 +104,9 @@ async function askDirectory(input: CommandInput): Promise<Found> {
     import("../config-options.ts"),
   ]);
   const { settings } = configOf(input);
-  return { doctor: await examineDirectory(settings, input.io.clock), more: {} };
+  const found = await examineDirectory(settings, input.io.clock);
+  if (found.facts.hangs === true) input.io.abandonThreads?.();
+  return { doctor: found, more: {} };
 }
 
 function writeBundle(path: string, { doctor: found, more }: Found): void {

@@ -17,10 +17,11 @@ export type Stored = {
   readonly operator?: Pick<StoreOperator, "spotCheck"> | undefined;
 };
 
-export async function storedCheck(stored: Stored): Promise<Advice> {
+/** `answered` is told as it gets on. */
+export async function storedCheck(stored: Stored, answered?: () => void): Promise<Advice> {
   const name = "stored";
   try {
-    return { name, ...(await verdictOf(stored)) };
+    return { name, ...(await verdictOf(stored, answered)) };
   } catch (error) {
     if (!isCodedError(error)) throw error;
     const help = `\`flagstone explain ${error.code}\` says more.`;
@@ -30,12 +31,13 @@ export async function storedCheck(stored: Stored): Promise<Advice> {
   }
 }
 
-async function verdictOf({ dir, disk, operator }: Stored): Promise<Verdict> {
+async function verdictOf({ dir, disk, operator }: Stored, answered?: () => void): Promise<Verdict> {
   const verify =
     operator === undefined
       ? "`flagstone verify` reads every block, once a node runs"
       : "`flagstone verify` reads every block";
   const blocks = await operator?.spotCheck();
+  answered?.();
   if (blocks !== undefined && blocks.damaged.length > 0) {
     const message = `the newest block is damaged in shards ${blocks.damaged.join(", ")}`;
     return { state: "failed", message, help: `Look at the disk. ${verify}.` };
@@ -46,7 +48,7 @@ async function verdictOf({ dir, disk, operator }: Stored): Promise<Verdict> {
     const help = "`flagstone explain NODE_DATA_DIR_DAMAGED` says what to do.";
     return { state: "failed", message: "no stamp is whole: no node starts here", help };
   }
-  const copies = await checkCopies(disk, dataPaths(dir).db);
+  const copies = await checkCopies(disk, dataPaths(dir).db, answered);
   const faults = [
     ...(stamps.includes("damaged") ? ["one of the two stamps"] : []),
     ...copies.damaged.map((shard) => `a copy of the checkpoint of shard ${shard}`),

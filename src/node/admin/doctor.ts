@@ -7,6 +7,7 @@ import type { Check, Doctor } from "../../admin/index.ts";
 import {
   type Clock,
   type DiskFile,
+  type DiskSpace,
   describeSize,
   isCodedError,
   joinPath,
@@ -24,12 +25,18 @@ import { certificateCheck } from "./certificates.ts";
 import { clockCheck, diskCheck } from "./checks.ts";
 import { portCheck } from "./doctor-ports.ts";
 import { type Stored, storedCheck } from "./doctor-stored.ts";
+import {
+  createDoctorVolumes,
+  type DoctorVolume,
+  type DoctorVolumes,
+  silenceMsMax,
+} from "./doctor-volume.ts";
 
 export type Patient = Stored & {
   readonly clock: Clock;
   readonly settings: Settings;
   /** Checks of the running node; of one that is not, those of its machine. */
-  readonly checks: () => Promise<readonly Check[]>;
+  readonly checks: (space: DiskSpace | undefined) => Promise<readonly Check[]>;
   /** Where the running node listens; undefined of one that is not: then the ports have to be free. */
   readonly listeners: readonly BoundListener[] | undefined;
 };
@@ -39,28 +46,31 @@ type Advice = Doctor["checks"][number];
 /** Of a directory that this process has not opened. */
 export function examineDirectory(settings: Settings, clock: Clock): Promise<Doctor> {
   const dir = settings.data.dir;
-  const checks = async (): Promise<Check[]> => [
-    diskCheck(await nodeDisk.space(dir)),
-    clockCheck(clock),
-  ];
+  const checks: Patient["checks"] = async (space) => [diskCheck(space), clockCheck(clock)];
   return examine({ dir, disk: nodeDisk, clock, settings, checks, listeners: undefined });
 }
 
-export async function examine(patient: Patient): Promise<Doctor> {
-  const sync = await syncTimes(patient);
-  const times = "fault" in sync ? undefined : sync;
+/** The fact `hangs` says that a call was given up: it still holds its thread. */
+export async function examine(
+  patient: Patient,
+  { data, certificates }: DoctorVolumes = createDoctorVolumes(patient.clock),
+): Promise<Doctor> {
+  const { dir, disk, clock, settings } = patient;
+  const space = await data.ask(() => disk.space(dir));
+  const sync = await data.ask((answered) => syncTimes(patient, answered));
+  const times = sync === undefined || "fault" in sync ? undefined : sync;
   const checks: Advice[] = [
-    ...(await patient.checks()),
-    await storedCheck(patient),
-    descriptorCheck(patient.settings),
-    syncCheck(sync),
-    listenerCheck(patient.settings),
+    ...(await patient.checks(space)),
+    (await data.ask((answered) => storedCheck(patient, answered))) ?? unanswered("stored"),
+    descriptorCheck(settings),
+    sync === undefined ? unanswered("sync") : syncCheck(sync),
+    listenerCheck(settings),
     await portCheck(patient),
     nodeVersionCheck(),
-    await ballastCheck(patient),
-    await certificateCheck(patient.settings, patient.clock.wallUs() / 1000),
+    await ballastCheck(patient, data),
+    (await certificates.ask(() => certificateCheck(settings, clock.wallUs() / 1000))) ??
+      unanswered("certificates", "the listeners' certificates"),
   ];
-  const space = await patient.disk.space(patient.dir);
   return {
     version,
     checks,
@@ -73,12 +83,23 @@ export async function examine(patient: Patient): Promise<Doctor> {
       memoryFreeBytes: freemem(),
       descriptorsMax: descriptorsMax() ?? "unknown",
       threads: process.env.UV_THREADPOOL_SIZE ?? "4",
-      fileSystem: space.type ?? "unknown",
-      freeBytes: space.freeBytes,
-      totalBytes: space.totalBytes,
+      fileSystem: space?.type ?? "unknown",
+      freeBytes: space?.freeBytes ?? -1,
+      totalBytes: space?.totalBytes ?? -1,
       syncMsMedian: round(times?.median ?? -1),
       syncMsP99: round(times?.p99 ?? -1),
+      hangs: data.hangs || certificates.hangs,
     },
+  };
+}
+
+/** A volume is named by what lies on it: a path may name somebody. */
+function unanswered(name: string, what = "data.dir"): Advice {
+  return {
+    name,
+    state: "failed",
+    message: `the volume of ${what} does not answer within ${silenceMsMax / 1000} s`,
+    help: "Look at the device or the mount (dmesg). It is asked no more until that call ends.",
   };
 }
 
@@ -124,13 +145,16 @@ type SyncTimes = { readonly median: number; readonly p99: number };
 /** The code of what keeps it from writing. */
 type SyncFault = { readonly fault: string };
 
-async function syncTimes({ dir, disk, clock }: Patient): Promise<SyncTimes | SyncFault> {
+async function syncTimes(
+  { dir, disk, clock }: Patient,
+  answered: () => void,
+): Promise<SyncTimes | SyncFault> {
   const path = joinPath(dir, probeName);
   try {
     await disk.remove(path);
     const file = await disk.open(path, "create");
     try {
-      return await timeSyncs(file, clock);
+      return await timeSyncs(file, clock, answered);
     } finally {
       await file.close();
       await disk.remove(path);
@@ -141,7 +165,7 @@ async function syncTimes({ dir, disk, clock }: Patient): Promise<SyncTimes | Syn
   }
 }
 
-async function timeSyncs(file: DiskFile, clock: Clock): Promise<SyncTimes> {
+async function timeSyncs(file: DiskFile, clock: Clock, answered: () => void): Promise<SyncTimes> {
   const bytes = Buffer.alloc(syncBytes, 1);
   const times: number[] = [];
   for (let at = 0; at < syncProbes; at++) {
@@ -149,6 +173,7 @@ async function timeSyncs(file: DiskFile, clock: Clock): Promise<SyncTimes> {
     await writeFully(file, bytes, 0);
     await syncFully(file);
     times.push(clock.elapsedMs() - startMs);
+    answered();
   }
   times.sort((a, b) => a - b);
   const part = (share: number): number => times[Math.floor((times.length - 1) * share)] ?? 0;
@@ -192,10 +217,15 @@ function nodeVersionCheck(): Advice {
   return { name: "versions", state: "ok", message };
 }
 
-async function ballastCheck({ dir, disk, settings }: Patient): Promise<Advice> {
+async function ballastCheck(
+  { dir, disk, settings }: Patient,
+  volume: DoctorVolume,
+): Promise<Advice> {
   const name = "ballast";
   if (settings.data.ballastBytes === 0) return { name, state: "ok", message: "none is wanted" };
-  if (await disk.exists(joinPath(dir, ballastName))) {
+  const isThere = await volume.ask(() => disk.exists(joinPath(dir, ballastName)));
+  if (isThere === undefined) return unanswered(name);
+  if (isThere) {
     return { name, state: "ok", message: `${describeSize(settings.data.ballastBytes)} at most` };
   }
   return {

@@ -25,6 +25,7 @@ import { nodeChecks } from "./checks.ts";
 import { ClockWatch } from "./clock-watch.ts";
 import type { ConfigurationView } from "./configuration-view.ts";
 import { examine } from "./doctor.ts";
+import { createDoctorVolumes, type DoctorVolumes } from "./doctor-volume.ts";
 import { LeaderWatch } from "./leader-watch.ts";
 import { LoopDelay } from "./loop-delay.ts";
 import { metricSources } from "./metric-sources.ts";
@@ -62,6 +63,7 @@ export class NodeView implements AdminHost, Viewed {
   #clocks: ClockWatch | undefined;
   /** Under way: whoever asks meanwhile gets the same, and the disk is timed once. */
   #examining: Promise<Doctor> | undefined;
+  readonly #examined: DoctorVolumes;
 
   constructor(parts: NodeViewParts) {
     this.settings = parts.settings;
@@ -69,6 +71,7 @@ export class NodeView implements AdminHost, Viewed {
     this.clock = parts.clock;
     this.disk = parts.disk;
     this.volume = new VolumeLook(parts, parts.dataDir);
+    this.#examined = createDoctorVolumes(parts.clock);
     this.#configuration = parts.configuration;
     this.reload = parts.configuration && ((dryRun) => this.#reload(dryRun));
     this.#startedUs = parts.clock.wallUs();
@@ -207,7 +210,7 @@ export class NodeView implements AdminHost, Viewed {
   }
 
   doctor(): Promise<Doctor> {
-    this.#examining ??= examine({
+    const patient = {
       dir: this.dataDir.path,
       disk: this.disk,
       clock: this.clock,
@@ -215,7 +218,8 @@ export class NodeView implements AdminHost, Viewed {
       checks: () => this.checks(),
       listeners: this.#ready?.listeners,
       operator: this.#ready?.store.operator,
-    }).finally(() => {
+    };
+    this.#examining ??= examine(patient, this.#examined).finally(() => {
       this.#examining = undefined;
     });
     return this.#examining;
