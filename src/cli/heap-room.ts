@@ -2,15 +2,22 @@
 //
 // V8 begins a full collection when the old generation and the Buffers made since the last one exceed
 // what was alive then by some share, which may be a tenth. Under load that is eight times a second,
-// long before a minor collection would have freed those Buffers for nothing. So the share is set here.
+// long before a minor collection would have freed those Buffers for nothing. So the share is set here,
+// and V8 is told to go by it alone: else 64 MiB of new Buffers begin one, whatever room there is.
 // Of the launcher only: a program that embeds Flagstone owns its process.
 
-import { getHeapSpaceStatistics, setFlagsFromString } from "node:v8";
+import { getHeapSpaceStatistics, getHeapStatistics, setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import type { Clock } from "../base/index.ts";
 
-/** Twice what V8 lets young Buffers take before it collects the young generation for them. */
 const roomBytesMin = 64 * 1024 * 1024;
+/** What V8 lets young Buffers take before it collects the young generation for them. */
+const youngBufferBytesMax = 64 * 1024 * 1024;
+/**
+ * Of the limit of the heap, for heap and Buffers together. Where V8 counts both, it collects without
+ * a pause once they have twice the limit of the old generation.
+ */
+const togetherShareMax = 1 / 2;
 /** The larger the heap, the longer a collection. */
 const roomPercentMin = 50;
 const lookIntervalMs = 1000;
@@ -22,17 +29,24 @@ const growingLookIntervalMs = 50;
 const growingFactor = 1.05;
 
 export type Heap = {
-  readonly oldBytes: () => number;
+  readonly sizes: () => { oldBytes: number; bufferBytes: number; limitBytes: number };
   /** By how much it may grow between two full collections. */
   readonly growBy: (percent: number) => void;
+  /** Whether that growth is all that bounds Buffers. At first it is not. */
+  readonly countTogether: (isTogether: boolean) => void;
 };
 
 const processHeap: Heap = {
-  oldBytes: () =>
-    getHeapSpaceStatistics()
+  sizes: () => {
+    const { external_memory: bufferBytes, heap_size_limit: limitBytes } = getHeapStatistics();
+    const oldBytes = getHeapSpaceStatistics()
       .filter((space) => !space.space_name.startsWith("new_"))
-      .reduce((sum, space) => sum + space.space_used_size, 0),
+      .reduce((sum, space) => sum + space.space_used_size, 0);
+    return { oldBytes, bufferBytes, limitBytes };
+  },
   growBy: (percent) => setFlagsFromString(`--heap-growing-percent=${percent}`),
+  countTogether: (isTogether) =>
+    setFlagsFromString(`--${isTogether ? "" : "no-"}external-memory-accounted-in-global-limit`),
 };
 
 /**
@@ -64,12 +78,17 @@ export function collectGarbage(): void {
 
 /** For as long as the process runs. */
 export function keepHeapRoom(clock: Clock, heap = processHeap): void {
+  let wasTogether = false;
   const look = (bytesBefore: number, lastDelayMs: number): void => {
-    const bytes = heap.oldBytes();
-    heap.growBy(Math.max(roomPercentMin, Math.round((100 * roomBytesMin) / bytes)));
-    const isGrowing = bytes > bytesBefore * growingFactor;
+    const { oldBytes, bufferBytes, limitBytes } = heap.sizes();
+    const isTogether = oldBytes + bufferBytes < togetherShareMax * limitBytes;
+    if (isTogether !== wasTogether) heap.countTogether(isTogether);
+    wasTogether = isTogether;
+    const roomBytes = roomBytesMin + (isTogether ? Math.min(bufferBytes, youngBufferBytesMax) : 0);
+    heap.growBy(Math.max(roomPercentMin, Math.round((100 * roomBytes) / oldBytes)));
+    const isGrowing = oldBytes > bytesBefore * growingFactor;
     const delayMs = isGrowing ? growingLookIntervalMs : Math.min(2 * lastDelayMs, lookIntervalMs);
-    clock.schedule(delayMs, () => look(bytes, delayMs));
+    clock.schedule(delayMs, () => look(oldBytes, delayMs));
   };
   look(0, lookIntervalMs);
 }
