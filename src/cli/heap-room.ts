@@ -38,16 +38,26 @@ export type Heap = {
 
 const processHeap: Heap = {
   sizes: () => {
-    const { external_memory: bufferBytes, heap_size_limit: limitBytes } = getHeapStatistics();
+    const { external_memory: bufferBytes, heap_size_limit: heapBytesMax } = getHeapStatistics();
     const oldBytes = getHeapSpaceStatistics()
       .filter((space) => !space.space_name.startsWith("new_"))
       .reduce((sum, space) => sum + space.space_used_size, 0);
-    return { oldBytes, bufferBytes, limitBytes };
+    return { oldBytes, bufferBytes, limitBytes: heapBytesMax - chosenYoungBytes() };
   },
   growBy: (percent) => setFlagsFromString(`--heap-growing-percent=${percent}`),
   countTogether: (isTogether) =>
     setFlagsFromString(`--${isTogether ? "" : "no-"}external-memory-accounted-in-global-limit`),
 };
+
+/**
+ * The limit that V8 tells includes the young generation, which an operator may have made larger
+ * than the old one: three semi-spaces, each rounded up to a power of two. 0: V8 has chosen it.
+ */
+function chosenYoungBytes(): number {
+  const flags = [process.env.NODE_OPTIONS, ...process.execArgv].join(" ");
+  const last = [...flags.matchAll(/--max[-_]semi[-_]space[-_]size="?(\d+)/g)].at(-1);
+  return 3 * 2 ** Math.ceil(Math.log2(Number(last?.[1] ?? 0))) * 1024 * 1024;
+}
 
 /**
  * Where most objects of a literal have once lived long, as behind a slow sync, V8 makes them old

@@ -20,16 +20,17 @@ function watchedHeap() {
 }
 
 /** What `program` prints, with this module as `heap`. */
-function printedBy(program: string, nodeArgs: string[] = []) {
+function printedBy(program: string, nodeArgs: string[] = [], options = "") {
   const module = new URL("../../../dist/cli/heap-room.js", import.meta.url);
   const whole = `const heap = await import("${module}"); ${program}`;
-  const run = spawnSync(process.execPath, [...nodeArgs, "--input-type=module", "-e", whole]);
+  const args = [...nodeArgs, "--input-type=module", "-e", whole];
+  const run = spawnSync(process.execPath, args, { env: { ...process.env, NODE_OPTIONS: options } });
   expect([run.status, String(run.stderr)]).toEqual([0, ""]);
   return String(run.stdout);
 }
 
 /** While 1 GiB of Buffers is made, of which the last 4 MiB are alive, beside `keptMib` that stay. */
-function fullCollections(keptMib: number, nodeArgs: string[]): number {
+function fullCollections(keptMib: number, nodeArgs: string[], options = ""): number {
   const program = `const { GCProfiler } = await import("node:v8");
     const { setImmediate } = await import("node:timers/promises");
     globalThis.kept = [Array.from({ length: 500_000 }, (_, at) => ({ at }))];
@@ -45,7 +46,7 @@ function fullCollections(keptMib: number, nodeArgs: string[]): number {
       await setImmediate();
     }
     console.log(profiler.stop().statistics.filter((one) => /Mark.*Compact/.test(one.gcType)).length)`;
-  return Number(printedBy(program, nodeArgs));
+  return Number(printedBy(program, nodeArgs, options));
 }
 
 test("a small heap has room for 64 MiB of garbage, a large one for half of itself", async () => {
@@ -87,4 +88,12 @@ test("Buffers that die young cost next to no full collection", () => {
 
 test("more Buffers than the heap may take cost no more than V8 by itself would make", () => {
   expect(fullCollections(512, ["--max-old-space-size=128"])).toBeLessThanOrEqual(32);
+});
+
+test.each([
+  { args: ["--max-semi-space-size=256"], options: "--max-semi-space-size=1" },
+  { args: [], options: "--max_semi_space_size=129" },
+])("a large young generation is no room for Buffers: $args $options", ({ args, options }) => {
+  const nodeArgs = ["--max-old-space-size=128", ...args];
+  expect(fullCollections(320, nodeArgs, options)).toBeLessThanOrEqual(32);
 });
