@@ -45,8 +45,11 @@ const processHeap: Heap = {
     return { oldBytes, bufferBytes, limitBytes: heapBytesMax - chosenYoungBytes() };
   },
   growBy: (percent) => setFlagsFromString(`--heap-growing-percent=${percent}`),
-  countTogether: (isTogether) =>
-    setFlagsFromString(`--${isTogether ? "" : "no-"}external-memory-accounted-in-global-limit`),
+  countTogether: (isTogether) => {
+    // Else V8 adds three tenths of the Buffers that are alive: of a full outbound total, say.
+    setFlagsFromString("--external-memory-max-growing-factor=1");
+    setFlagsFromString(`--${isTogether ? "" : "no-"}external-memory-accounted-in-global-limit`);
+  },
 };
 
 /**

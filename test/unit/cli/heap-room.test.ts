@@ -97,3 +97,23 @@ test.each([
   const nodeArgs = ["--max-old-space-size=128", ...args];
   expect(fullCollections(320, nodeArgs, options)).toBeLessThanOrEqual(32);
 });
+
+test("Buffers that are alive, as those of stalled readers, add no room beyond that", () => {
+  const program = `const { getHeapStatistics } = await import("node:v8");
+    const { setTimeout } = await import("node:timers/promises");
+    globalThis.kept = Buffer.allocUnsafeSlow(${1024 * mib});
+    heap.keepHeapRoom({ schedule() {} });
+    heap.collectGarbage();
+    const before = getHeapStatistics().external_memory;
+    let [last, most] = [[], 0];
+    for (let at = 0; at < 512; at++) {
+      // These live long enough to get old.
+      last[at % 64] = Buffer.allocUnsafeSlow(${mib});
+      if (at % 16 === 0) gc({ type: "minor" });
+      most = Math.max(most, getHeapStatistics().external_memory - before);
+      await setTimeout(1);
+    }
+    console.log(most)`;
+  const nodeArgs = ["--max-old-space-size=4096", "--expose-gc", "--single-threaded-gc"];
+  expect(Number(printedBy(program, nodeArgs)) / mib).toBeLessThan(320);
+});
