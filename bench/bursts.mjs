@@ -19,4 +19,6 @@ const values = readArguments(import.meta.url, {
   ...besideOptions,
 });
 const sizes = { subscribers: Number(values.subscribers), messages: Number(values.messages) };
-await measureBeside({ bench: "bursts", scenarios, sizes, prepare: prepareBurst }, values);
+// For `stalled`, whose small packets fill what the system holds for a subscriber.
+const settings = ["mqtt.aliasedTopicBytesMax=4KiB"];
+await measureBeside({ bench: "bursts", scenarios, sizes, settings, prepare: prepareBurst }, values);

@@ -126,7 +126,9 @@ function packetOf({ qos, retain, hasAlias, topicBytes = 3, payloadBytes = 6 }, p
 async function publish(client, packets) {
   if (packets[0].qos === 0) {
     const bytes = Buffer.concat(packets.map((packet) => encodePacket(packet, 5)));
-    return await client.bytes(bytes).ask({ type: "pingreq" });
+    const answer = await client.bytes(bytes).ask({ type: "pingreq" });
+    if (answer.type !== "pingresp") throw new Error(`refused: ${JSON.stringify(answer)}`);
+    return;
   }
   for (let from = 0; from < packets.length; from += windowMax) {
     const window = packets.slice(from, from + windowMax);
