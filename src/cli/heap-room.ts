@@ -4,6 +4,7 @@
 // what was alive then by some share, which may be a tenth. Under load that is eight times a second,
 // long before a minor collection would have freed those Buffers for nothing. So the share is set here,
 // and V8 is told to go by it alone: else 64 MiB of new Buffers begin one, whatever room there is.
+// That is docs/decisions/202-buffers-in-the-room.md.
 // Of the launcher only: a program that embeds Flagstone owns its process.
 
 import { getHeapSpaceStatistics, getHeapStatistics, setFlagsFromString } from "node:v8";
