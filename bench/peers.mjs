@@ -22,7 +22,15 @@ import { brokersOf, installPeers, startBroker } from "./support/brokers.mjs";
 import { diskCounters, diskWork, logSyncs } from "./support/disk.mjs";
 import { saveLines, say } from "./support/lines.mjs";
 import { buildLoad, faultsOf, handledBy, latencyOf, median, runLoad } from "./support/load.mjs";
-import { conditions, has, loadNow, rested, settle, watchStolen } from "./support/machine.mjs";
+import {
+  conditions,
+  has,
+  loadNow,
+  rested,
+  settle,
+  watchCore,
+  watchStolen,
+} from "./support/machine.mjs";
 import { peersPlot, peersTable } from "./support/peer-report.mjs";
 import { peerScenarios } from "./support/peer-scenarios.mjs";
 import { forgetNames, perfNodeArgs, profileOf, recording } from "./support/perf.mjs";
@@ -43,6 +51,7 @@ const runs = isSmoke ? 1 : Number(values.runs);
 const seconds = isSmoke ? 0.1 : Number(values.seconds);
 const countMax = 2_000_000;
 const smokeCountMax = 2000;
+const pinnedCores = { broker: 0, load: 1 };
 const wanted = wantedBy(values.only, peerScenarios);
 const root = await workDir(values.dir);
 const lines = [];
@@ -79,8 +88,17 @@ function argsOf(scenario, count) {
 async function measuredCall(scenario, broker, core, name, count) {
   const disk = diskCounters(broker.data);
   const syncs = await logSyncs(broker);
+  // The gauge would be in the latencies of a paced run.
+  const isGauged = core !== undefined && scenario.ratePinned === undefined;
+  const gauged = isGauged ? await watchCore(pinnedCores.broker) : undefined;
   const stolen = watchStolen();
-  const result = await runLoad(argsOf(scenario, count), { broker, core, name });
+  let result;
+  let gauge;
+  try {
+    result = await runLoad(argsOf(scenario, count), { broker, core, name });
+  } finally {
+    gauge = await gauged?.();
+  }
   result.stolenPercent = stolen();
   if (scenario.resumes) result.session_lost = result.connected - result.session_present;
   const faults = faultsOf([result]);
@@ -90,7 +108,7 @@ async function measuredCall(scenario, broker, core, name, count) {
   }
   const syncsAfter = await logSyncs(broker);
   const work = diskWork(disk, diskCounters(broker.data));
-  return { ...result, ...work, syncs: syncs === undefined ? undefined : syncsAfter - syncs };
+  return { ...result, ...work, gauge, syncs: syncs === undefined ? undefined : syncsAfter - syncs };
 }
 
 /** The same under perf, which slows it down: only the profile counts. */
@@ -153,6 +171,7 @@ function report(scenario, broker, place, found, profile) {
     place,
     rate: middle[scenario.rate],
     rates: found.map((one) => one[scenario.rate]),
+    gauges: middle.gauge && found.map(({ gauge }) => gauge),
     p99sUs: timed?.map(({ p99 }) => p99),
     cpuUs: each(middle.broker_cpu_s * 1e6),
     writtenBytes: each(middle.writtenBytes, 0),
@@ -168,6 +187,7 @@ function report(scenario, broker, place, found, profile) {
     ...faults,
     loadAverage: loadNow(),
     stolenPercent: middle.stolenPercent,
+    ...middle.gauge,
     profile,
   });
 }
@@ -215,7 +235,7 @@ async function measure(scenario, running, place, core) {
 
 /** These scenarios, one after the other, on brokers that are started for them. */
 async function measureOnFresh(scenarios, brokers, place) {
-  const cores = place === "pinned" ? { broker: 0, load: 1 } : {};
+  const cores = place === "pinned" ? pinnedCores : {};
   const dir = join(root, scenarios[0].name);
   const nodeArgs = values.perf ? perfNodeArgs : [];
   const running = [];

@@ -1,18 +1,14 @@
 // mqttload as the benches use it: built when it is missing, run for one scenario, and what of its
 // result says that a run is wrong.
 
-import { execFileSync, spawn } from "node:child_process";
-import { existsSync, statSync } from "node:fs";
+import { spawn } from "node:child_process";
 import { fileURLToPath } from "node:url";
-import { pinned } from "./machine.mjs";
+import { compile, pinned } from "./machine.mjs";
 
 const program = fileURLToPath(new URL("../mqttload", import.meta.url));
 
-/** Compiles mqttload when it is missing or older than its source. */
 export function buildLoad() {
-  const source = `${program}.c`;
-  if (existsSync(program) && statSync(program).mtimeMs > statSync(source).mtimeMs) return;
-  execFileSync("gcc", ["-O2", "-Wall", "-Wextra", "-o", program, source], { stdio: "inherit" });
+  compile(program);
 }
 
 /**

@@ -1,8 +1,10 @@
 // The machine: what it is, which cores it has, what its disk is, and how busy it is with others.
 
-import { spawnSync } from "node:child_process";
-import { readdirSync, readFileSync } from "node:fs";
+import { execFileSync, spawn, spawnSync } from "node:child_process";
+import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { cpus, loadavg, release, totalmem } from "node:os";
+import { createInterface } from "node:readline";
+import { fileURLToPath } from "node:url";
 import { nodeDisk } from "../../dist/base/index.js";
 
 export async function conditions(dir) {
@@ -45,6 +47,30 @@ function cpuTicks() {
   } catch {
     return undefined;
   }
+}
+
+/**
+ * Begins to watch what the neighbours on the host leave of a core, which no stolen time shows. The
+ * answer gives `{ opsPerNs, loadNs }` since then (../gauge.c); neither where that was under 20 ms.
+ */
+export async function watchCore(core) {
+  const gauge = fileURLToPath(new URL("../gauge", import.meta.url));
+  compile(gauge);
+  const [command, ...args] = pinned(core, [gauge]);
+  const child = spawn(command, args, { stdio: ["pipe", "pipe", "inherit"] });
+  const lines = createInterface(child.stdout)[Symbol.asyncIterator]();
+  await lines.next();
+  return async () => {
+    child.stdin.end();
+    return JSON.parse((await lines.next()).value);
+  };
+}
+
+/** Makes `program` of `program.c` when it is missing or older than that. */
+export function compile(program) {
+  const source = `${program}.c`;
+  if (existsSync(program) && statSync(program).mtimeMs > statSync(source).mtimeMs) return;
+  execFileSync("gcc", ["-O2", "-Wall", "-Wextra", "-o", program, source], { stdio: "inherit" });
 }
 
 /** What earlier runs wrote should be on disk before the next is measured. */

@@ -70,6 +70,10 @@ function syncsText(line) {
   return `${line.syncs}, ${line.acksPerSync} acks each`;
 }
 
+function coreText(line) {
+  return line?.opsPerNs === undefined ? "-" : `${line.opsPerNs} ops/ns, ${line.loadNs} ns`;
+}
+
 function rateCell(line) {
   if (line === undefined) return "-";
   const faults = faultsText(line);
@@ -131,10 +135,11 @@ function tableOf(lines, place) {
     if (isMet !== undefined) judged.push(isMet);
     const met = isMet === undefined ? "-" : isMet ? "yes" : "no";
     const own = [costText(ours), syncsText(ours), inMs(ours?.latencyUs?.p99), ours?.rssMib ?? "-"];
-    return [scenario.name, ...rates, text, met, ...own, ours?.stolenPercent ?? "-"];
+    const host = [ours?.stolenPercent ?? "-", coreText(ours)];
+    return [scenario.name, ...rates, text, met, ...own, ...host];
   });
   const title = place === "pinned" ? "Broker on one core, load on the other" : "Both cores free";
-  const own = ["Flagstone, each", "syncs of the log", "p99", "RSS MiB", "stolen %"];
+  const own = ["Flagstone, each", "syncs of the log", "p99", "RSS MiB", "stolen %", "its core"];
   const table = markdown(["scenario", ...names, "asked", "met", ...own], rows);
   const sum = `${judged.filter(Boolean).length} of ${judged.length} targets are met.`;
   return `${title}, per second:\n\n${table}${judged.length === 0 ? "" : `\n${sum}\n`}`;

@@ -6,6 +6,7 @@ import { once } from "node:events";
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { type AddressInfo, createServer } from "node:net";
 import { join } from "node:path";
+import { setTimeout as delay } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { expect, onTestFinished, test } from "vitest";
 import { launcherPath } from "../support/broker-process.ts";
@@ -155,6 +156,20 @@ test("bench:peers --smoke goes by --cores", async () => {
   const small = ["--smoke", "--brokers", "flagstone", "--only", "qos1"];
   const { code, lines } = await bench("peers", [...small, "--cores", "free,free"]);
   expect([code, ...lines.slice(1).map(({ place }) => place)]).toEqual([0, "free", "free"]);
+});
+
+test("the gauge tells how quick a core was while it was watched", async () => {
+  const { watchCore } = await support("machine");
+  await expect
+    .poll(
+      async () => {
+        const gauged = await watchCore(undefined);
+        await delay(100);
+        return gauged();
+      },
+      { timeout: 20_000 },
+    )
+    .toEqual({ opsPerNs: expect.any(Number), loadNs: expect.any(Number) });
 });
 
 test("too few messages are not held to the bounds of allocations, and the line says so", async () => {
