@@ -7,16 +7,18 @@
 // That is docs/decisions/202-buffers-in-the-room.md.
 // Of the launcher only: a program that embeds Flagstone owns its process.
 
+import { totalmem } from "node:os";
 import { getHeapSpaceStatistics, getHeapStatistics, setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import type { Clock } from "../base/index.ts";
 
-const roomBytesMin = 64 * 1024 * 1024;
+const mib = 1024 * 1024;
+const roomBytesMin = 64 * mib;
 /** What V8 lets young Buffers take before it collects the young generation for them. */
-const youngBufferBytesMax = 64 * 1024 * 1024;
+const youngBufferBytesMax = 64 * mib;
 /**
- * Of the limit of the heap, for heap and Buffers together. Where V8 counts both, it collects without
- * a pause once they have twice the limit of the old generation.
+ * Of the limit of the old generation, for heap and Buffers together. Where V8 counts both, it
+ * collects without a pause once they have twice that limit.
  */
 const togetherShareMax = 1 / 2;
 /** The larger the heap, the longer a collection. */
@@ -43,7 +45,7 @@ const processHeap: Heap = {
     const oldBytes = getHeapSpaceStatistics()
       .filter((space) => !space.space_name.startsWith("new_"))
       .reduce((sum, space) => sum + space.space_used_size, 0);
-    return { oldBytes, bufferBytes, limitBytes: heapBytesMax - chosenYoungBytes() };
+    return { oldBytes, bufferBytes, limitBytes: oldLimitBytes(heapBytesMax) };
   },
   growBy: (percent) => setFlagsFromString(`--heap-growing-percent=${percent}`),
   countTogether: (isTogether) => {
@@ -54,13 +56,23 @@ const processHeap: Heap = {
 };
 
 /**
- * The limit that V8 tells includes the young generation, which an operator may have made larger
- * than the old one: three semi-spaces, each rounded up to a power of two. 0: V8 has chosen it.
+ * The limit that V8 tells includes the young generation, which flags may have made larger than the
+ * old one: three semi-spaces, each rounded up to a power of two, or what `--max-heap-size` leaves.
  */
-function chosenYoungBytes(): number {
-  const flags = [process.env.NODE_OPTIONS, ...process.execArgv].join(" ");
-  const last = [...flags.matchAll(/--max[-_]semi[-_]space[-_]size="?(\d+)/g)].at(-1);
-  return 3 * 2 ** Math.ceil(Math.log2(Number(last?.[1] ?? 0))) * 1024 * 1024;
+function oldLimitBytes(heapBytesMax: number): number {
+  const percent = flagValue("max-old-space-size-percentage");
+  if (percent > 0) {
+    return (percent / 100) * Math.min(totalmem(), process.constrainedMemory() || Infinity);
+  }
+  const youngMib = 3 * 2 ** Math.ceil(Math.log2(flagValue("max-semi-space-size")));
+  return flagValue("max-old-space-size") * mib || heapBytesMax - youngMib * mib;
+}
+
+/** Of Node's, as the last mention has it. 0: not given. */
+function flagValue(name: string): number {
+  const flags = [process.env.NODE_OPTIONS, ...process.execArgv].join(" ").replaceAll("_", "-");
+  const last = [...flags.matchAll(new RegExp(`-${name}[= ]"?([\\d.]+)`, "g"))].at(-1);
+  return Number(last?.[1] ?? 0);
 }
 
 /**

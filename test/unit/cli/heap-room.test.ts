@@ -1,9 +1,12 @@
 import { spawnSync } from "node:child_process";
+import { totalmem } from "node:os";
 import { expect, test } from "vitest";
 import { SimClock } from "../../../src/base/sim-clock.ts";
 import { keepHeapRoom } from "../../../src/cli/heap-room.ts";
 
 const mib = 1024 * 1024;
+const percentOf128Mib =
+  (100 * 128 * mib) / Math.min(totalmem(), process.constrainedMemory() || 2 ** 53);
 
 /** A heap of 16 MiB without Buffers, which has been looked at once. */
 function watchedHeap() {
@@ -97,6 +100,13 @@ test.each([
   const nodeArgs = ["--max-old-space-size=128", ...args];
   expect(fullCollections(320, nodeArgs, options)).toBeLessThanOrEqual(32);
 });
+
+test.each(["--max-old-space-size=128", `--max-old-space-size-percentage=${percentOf128Mib}`])(
+  "nor is one that --max-heap-size leaves beside %s",
+  (flag) => {
+    expect(fullCollections(320, ["--max-heap-size=2048"], flag)).toBeLessThanOrEqual(32);
+  },
+);
 
 test("Buffers that are alive, as those of stalled readers, add no room beyond that", () => {
   const program = `const { getHeapStatistics } = await import("node:v8");
