@@ -2,7 +2,7 @@
 // win over `--set`.
 
 import { type Config, readConfig } from "../node/config/config.ts";
-import { type ConfigFiles, readAgain, readAtStart } from "../node/config/files.ts";
+import { type ConfigFiles, readAgain, readAhead, readAtStart } from "../node/config/files.ts";
 import type { Assignment } from "../node/config/raw.ts";
 import type { CommandInput } from "./command.ts";
 
@@ -20,6 +20,19 @@ export function configOf(input: CommandInput, file = input.options.text("config"
 /** For a reload. @throws the same. */
 export function configAgain(input: CommandInput): Config {
   return configBy(readAgain, input, input.options.text("config"));
+}
+
+/** Where the file's volume may hang. @throws the same. */
+export async function configThrough(
+  read: (path: string) => Promise<Buffer>,
+  input: CommandInput,
+): Promise<Config> {
+  const file = input.options.text("config");
+  return configBy(
+    file === undefined ? readAtStart : await readAhead(file, read(file)),
+    input,
+    file,
+  );
 }
 
 function configBy(

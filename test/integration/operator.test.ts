@@ -342,6 +342,21 @@ describe("an operator", () => {
       expect(ended.stdout).toContain("ports: all are free");
     }));
 
+  test("with a configuration or a report that hangs: doctor names the file and ends", () =>
+    withTemporaryFolder(async (folder) => {
+      const [config, bundle] = [join(folder, "flagstone.yaml"), join(folder, "report.json")];
+      execFileSync("mkfifo", [config, bundle]);
+      const [reading, writing] = await Promise.all([
+        runFlagstone(["doctor", "--data", folder, "--config", config]),
+        runFlagstone(["doctor", "--data", folder, "--bundle", bundle]),
+      ]);
+      expect([reading.code, writing.code]).toEqual([3, 1]);
+      expect(reading.stderr).toContain(`"${config}": timed out after 10 s`);
+      expect(writing.stderr).toContain(`"${bundle}": timed out after 10 s`);
+      expect(writing.stdout).toContain("stored: nothing yet");
+      expect(writing.stdout).not.toContain("the report is in");
+    }));
+
   test("sees the node drain: not ready, then gone", () =>
     operated(async ({ broker, url }) => {
       const clients = await Promise.all(

@@ -2,14 +2,18 @@
 // what to do. `--bundle` writes what somebody else needs to help; no client, topic, address or
 // secret is in it.
 
-import { writeFileSync } from "node:fs";
+import { readFile, writeFile } from "node:fs/promises";
 import type { AdminClient, Doctor } from "../../admin/client.ts";
-import { toError } from "../../base/errors.ts";
+import { isCodedError, toError } from "../../base/errors.ts";
 import { formatOf, outputOption, printed } from "../admin/output.ts";
 import { clientOf, targetOptions } from "../admin/target.ts";
-import type { Command, CommandInput } from "../command.ts";
+import type { Command, CommandInput, Io } from "../command.ts";
 import { cliErrors } from "../errors.ts";
 import { exitCodes } from "../exit-codes.ts";
+import { withTimeout } from "../timeout.ts";
+
+/** For the files of `--config` and `--bundle`: as long as for the volume of the data. */
+const fileWaitMsMax = 10_000;
 
 export const doctor: Command = {
   name: "doctor",
@@ -32,9 +36,16 @@ export const doctor: Command = {
     }
     const found = dir === undefined ? await askNode(input) : await askDirectory(input);
     const bundle = input.options.text("bundle");
-    if (bundle !== undefined) writeBundle(bundle, found);
-    const written = bundle === undefined ? "" : `the report is in ${bundle}\n`;
-    input.io.out(printed(formatOf(input), found.doctor, () => `${text(found.doctor)}${written}`));
+    let written = "";
+    try {
+      if (bundle !== undefined) {
+        await writeBundle(bundle, found, input.io);
+        written = `the report is in ${bundle}\n`;
+      }
+    } finally {
+      // What was found may be why the report cannot be written.
+      input.io.out(printed(formatOf(input), found.doctor, () => `${text(found.doctor)}${written}`));
+    }
     const isSick = found.doctor.checks.some((check) => check.state === "failed");
     return isSick ? exitCodes.failed : exitCodes.ok;
   },
@@ -99,19 +110,28 @@ async function harmlessPaths(): Promise<RegExp> {
 
 async function askDirectory(input: CommandInput): Promise<Found> {
   // Loaded here: they bring the whole node, which asking one does not need.
-  const [{ examineDirectory }, { configOf }] = await Promise.all([
+  const [{ examineDirectory }, { configThrough }] = await Promise.all([
     import("../../node/index.ts"),
     import("../config-options.ts"),
   ]);
-  const { settings } = configOf(input);
+  const { settings } = await configThrough((path) => inTime(readFile(path), input.io), input);
   const found = await examineDirectory(settings, input.io.clock);
   if (found.facts.hangs === true) input.io.abandonThreads?.();
   return { doctor: found, more: {} };
 }
 
-function writeBundle(path: string, { doctor: found, more }: Found): void {
+/** @throws CLI_TIMED_OUT where the call hangs, and keeps its thread. */
+function inTime<T>(call: Promise<T>, io: Io): Promise<T> {
+  return withTimeout(call, fileWaitMsMax, io.clock).catch((error: unknown) => {
+    if (isCodedError(error, "CLI_TIMED_OUT")) io.abandonThreads?.();
+    throw error;
+  });
+}
+
+async function writeBundle(path: string, { doctor: found, more }: Found, io: Io): Promise<void> {
+  const report = `${JSON.stringify({ ...found, ...more }, null, 2)}\n`;
   try {
-    writeFileSync(path, `${JSON.stringify({ ...found, ...more }, null, 2)}\n`, { mode: 0o600 });
+    await inTime(writeFile(path, report, { mode: 0o600 }), io);
   } catch (error) {
     throw cliErrors.unwritableFile({ path, reason: toError(error).message }, error);
   }

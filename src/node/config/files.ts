@@ -24,6 +24,14 @@ export const readAgain = filesBy((path) => {
 
 export const { config: openConfigFile, secret: readSecretFile } = readAtStart;
 
+/** As at a start, by a read of `--config` that may give up. @throws CONFIG_FILE_UNREADABLE. */
+export async function readAhead(path: string, reading: Promise<Buffer>): Promise<ConfigFiles> {
+  const bytes = await reading.catch((error: unknown) => {
+    throw configErrors.unreadable({ path, reason: plainReason(error) }, error);
+  });
+  return { ...readAtStart, config: (name) => ({ name, bytes }) };
+}
+
 /** @throws an Error that says why not. */
 export function checkRereadable(path: string, stats: Stats): void {
   if (stats.isFile() || stats.isDirectory() || path === devNull) return;
