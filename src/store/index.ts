@@ -59,3 +59,4 @@ export {
   openStore,
 } from "./store.ts";
 export { type Decided, errorOf, refusals, type ShardRequest } from "./verdict.ts";
+export { writerIdleUsMax } from "./writers.ts";

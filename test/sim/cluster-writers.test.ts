@@ -2,6 +2,7 @@
 // A table that is over-full so is the same on all replicas, whatever way they came by it.
 
 import { expect, test, vi } from "vitest";
+import { ForwardQueue } from "../../src/cluster/core/forward-queue.ts";
 import type { KeepSettings } from "../../src/cluster/index.ts";
 import { WriterTable, writerIdleUsMax, writersMax } from "../../src/store/writers.ts";
 import type { ClusterMachine } from "../support/cluster-machine.ts";
@@ -126,4 +127,25 @@ test("a node that has run for a day keeps its writer at a full table while anoth
   const hashes = await hashesAt(three, a);
   for (const each of [b, c]) expect(await hashesAt(three, each), each.name).toEqual(hashes);
   expect((await three.values(a)).filter((value) => value === "once")).toHaveLength(1);
+});
+
+test("a node that was idle for a day writes on, though a full table has dropped its writer", async () => {
+  const three = await started("idle");
+  const { a, b, c, clock } = three;
+  await three.append(c, "t", "before", "p");
+  const dayMs = writerIdleUsMax / 1_000 + 60_000;
+  for (const each of [a, b, c]) each.clockAheadMs = dayMs;
+  await clock.advance(20_000);
+  const open = (n: number) => nodeOf(a).store.openWriter(`will ${n}`, "p", "t");
+  for (let from = 0; from < writersMax; from += 500) {
+    await clock.complete(Promise.allSettled(Array.from({ length: 500 }, (_, n) => open(from + n))));
+  }
+  // A day of ticks would take too long.
+  const { ask } = ForwardQueue.prototype;
+  using asking = vi.spyOn(ForwardQueue.prototype, "ask");
+  asking.mockImplementation(function (this: ForwardQueue, request, nowMs, done) {
+    ask.call(this, request, nowMs + dayMs, done);
+  });
+  await three.append(c, "t", "behind", "p");
+  expect(await three.values(c)).toEqual(["before", "behind"]);
 });

@@ -12,7 +12,12 @@
 // Sans-IO: calls and ticks in, messages out.
 
 import type { CodedError } from "../../base/index.ts";
-import { type Decided, type ShardRequest, storeErrors } from "../../store/index.ts";
+import {
+  type Decided,
+  type ShardRequest,
+  storeErrors,
+  writerIdleUsMax,
+} from "../../store/index.ts";
 import { clusterErrors } from "../errors.ts";
 import type { ForwardMessage, Verdict } from "./forward-codec.ts";
 import { ownedRequest, requestBytes } from "./request-codec.ts";
@@ -75,6 +80,12 @@ export type SendForward = (to: number, message: ForwardMessage) => void;
  * the one before took: each repeat is more for a link or a disk that is slow already.
  */
 export const patience = { forNewLeader: 1 / 8, usual: 1, most: 4 };
+
+/**
+ * A writer idle for longer is opened anew before it sends. A full table may have dropped it,
+ * and what is then refused cannot be told from a repeat whose result is forgotten.
+ */
+const idleMsMax = writerIdleUsMax / 1_000 / 2;
 
 export class ForwardQueue {
   readonly #shard: number;
@@ -271,6 +282,7 @@ export class ForwardQueue {
   #pump(nowMs: number): void {
     if (this.#leader === 0 || this.#isOpening || this.#sent > 0) return;
     if (this.#waiting.length === 0) return;
+    if (nowMs - this.#sentMs > idleMsMax) this.#epoch = undefined;
     if (this.#epoch === undefined) {
       this.#isOpening = true;
       this.#firstAsking = { token: this.#token + 1, sentMs: nowMs };

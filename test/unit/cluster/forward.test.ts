@@ -68,6 +68,23 @@ describe("writes on their way to a leader", () => {
     expect(values()).toEqual(["1: a b to 2"]);
   });
 
+  test("open their writer anew behind half a day without any", () => {
+    const { queue, append, values, stored, opened } = queueOf();
+    const hourMs = 3_600_000;
+    queue.setLeader(2, 0);
+    append("a");
+    opened(1, 70);
+    stored(70, 1, 100);
+    append("b", 11 * hourMs);
+    stored(70, 2, 101);
+    append("c", 22 * hourMs);
+    stored(70, 3, 102);
+    append("d", 35 * hourMs);
+    queue.receive({ kind: "opened", token: 2, epoch: 200 }, 35 * hourMs);
+    const before = ["open to 2", "1: a to 2", "2: b to 2", "3: c to 2"];
+    expect(values()).toEqual([...before, "open to 2", "1: d to 2"]);
+  });
+
   test("what comes while a batch is under way makes the next", () => {
     const { queue, answers, append, values, stored, opened } = queueOf();
     queue.setLeader(2, 0);
