@@ -26,6 +26,8 @@ export type Place = {
   /** The block that took a TTV of the topic last, and the topic's id in it. */
   block: number;
   topicId: number;
+  /** Memory that a block counts for keeping it. */
+  readonly countedBytes: number;
   /** What summaries hold of the whole topic, made with the first. */
   key: number | undefined;
   /** The filters that match the topic, as of this version of them. */
@@ -40,6 +42,8 @@ export function notedPlace({ note }: { readonly note: unknown }): Place | undefi
 
 /** Longer words are seldom the same. */
 const wordMax = 64;
+/** As many as the cache of places counts as one topic. */
+const usualWordsMax = 4;
 const noWords: readonly never[] = [];
 
 let numbersGiven = 0;
@@ -71,6 +75,7 @@ export class WordTable {
       stream,
       block: 0,
       topicId: 0,
+      countedBytes: words === undefined ? textsBytes(varying) : wordsBytes(words),
       varying: words === undefined ? varying : textsOf(words),
       words,
       key: undefined,
@@ -101,6 +106,16 @@ export class WordTable {
     this.#words.set(text, word);
     return word;
   }
+}
+
+/** Estimate for a place without words, which as a rule one block keeps: object, list, texts. */
+export function textsBytes(varying: readonly string[]): number {
+  return 192 + 32 * varying.length;
+}
+
+/** Blocks share a remembered place, but may outlast the cache: they count all but a usual one. */
+function wordsBytes(words: readonly Word[]): number {
+  return words.length > usualWordsMax ? 192 + 104 * words.length : 0;
 }
 
 /** The texts of the words themselves: blocks compare them by the million. */

@@ -8,7 +8,7 @@
 
 import { assert, SlimMap, viewOf } from "../../base/index.ts";
 import { rememberedTopicMax } from "../../topic/index.ts";
-import { nextNumber, type Place } from "../core/place.ts";
+import { nextNumber, type Place, textsBytes } from "../core/place.ts";
 import { type ResidualPattern, residualMatches } from "../core/structure.ts";
 import { sourceOf, type Ttv, type TtvRunSource, type TtvSource } from "../types.ts";
 import type { TtvBatch } from "./ttv-view.ts";
@@ -276,6 +276,7 @@ export class OpenBlock implements TtvBatch {
     const known = this.#topics.get(topic);
     if (known !== undefined) return known;
     this.#arePlaces = false;
+    this.#dictionaryBytes += textsBytes(varying);
     const id = this.#addTopic(topic, { varying });
     this.#topics.set(topic, id);
     return id;
@@ -289,6 +290,7 @@ export class OpenBlock implements TtvBatch {
   #listPlace(topic: string, place: Place): number {
     if (topic.length > rememberedTopicMax) return this.#topicIdFor(topic, place.varying);
     const id = this.#addTopic(topic, place);
+    this.#dictionaryBytes += place.countedBytes;
     place.block = this.#number;
     place.topicId = id;
     this.#arePlaces &&= place.words !== undefined && place.table === this.places?.[0]?.table;
