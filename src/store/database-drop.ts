@@ -3,7 +3,8 @@
 //
 // Keeps: what somebody needs goes only by force, and is then logged, counted and told to its readers.
 // The last look is taken when this node sends nothing there any more, and what it had sent is applied.
-// Other nodes write on until they hear of the drop; a hold that they set conflicts with it.
+// Other nodes write on until they hear of the drop; a hold that they set conflicts with it, and so
+// does a last look that has grown old.
 
 import { type Logger, toError } from "../base/index.ts";
 import { cookedApplied } from "./applied-waits.ts";
@@ -63,17 +64,19 @@ async function dropUnneeded(parts: DropParts, name: string, { owedIn }: Database
   await catchUp(parts, database);
   const storedBefore = storedIn(database);
   refuseNeeded(await owedBy(database, owedIn), await unreleasedIn(parts, database));
+  const refuseNew = (unreleased: number): void => {
+    refuseNeeded(nobody, unreleased);
+    if (owedIn === undefined || storedIn(database) <= storedBefore) return;
+    const by = "those for whom messages are still being stored in it";
+    throw storeErrors.databaseNeeded({ database: name, by });
+  };
   await parts.databases.barred(database, async () => {
     await catchUp(parts, database);
-    refuseNeeded(nobody, await unreleasedIn(parts, database));
-    if (owedIn !== undefined && storedIn(database) > storedBefore) {
-      const by = "those for whom messages are still being stored in it";
-      throw storeErrors.databaseNeeded({ database: name, by });
-    }
+    refuseNew(await unreleasedIn(parts, database));
     await keepEvidence(parts, database);
     await parts.changes.drop(name, database.record.shards[0], async () => {
       await catchUp(parts, database);
-      refuseNeeded(nobody, 0);
+      refuseNew(0);
     });
   });
 }

@@ -34,6 +34,7 @@ import {
 } from "./catalog.ts";
 import type { Databases, OpenDatabase } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
+import { fencePrefix } from "./map/decision.ts";
 import type { DatabaseChange, DatabaseSpec } from "./operator-api.ts";
 
 /** The replicas of shards that come and go. */
@@ -60,8 +61,6 @@ export type SharedCatalogueParts = {
   readonly onFailure: (error: CodedError) => void;
 };
 
-/** Of keys without a row: a hold deletes, a drop reads (docs/decisions/201-late-orders.md). */
-const fencePrefix = "fence/";
 const retryMs = 50;
 /** Longer than an election. */
 const settleMsMax = 15_000;
@@ -155,7 +154,7 @@ export class SharedCatalogue {
 
   /**
    * `lookAtHolds` refuses it by throwing. It is part of the transaction, and so has to be short: a
-   * hold that comes behind it has it taken again.
+   * hold that comes behind it has it taken again, as does a commit that comes late.
    */
   async drop(name: string, shard?: ShardNumber, lookAtHolds?: () => Promise<void>): Promise<void> {
     if (builtInDatabases.includes(name)) throw storeErrors.databaseBuiltIn({ database: name });

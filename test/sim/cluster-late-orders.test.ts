@@ -5,9 +5,11 @@ import { afterEach, expect, test, vi } from "vitest";
 import { sleep } from "../../src/base/index.ts";
 import { ForwardQueue } from "../../src/cluster/core/forward-queue.ts";
 import { releaseVersions, versionOf } from "../../src/cluster/index.ts";
+import { owedReaders } from "../../src/session/index.ts";
 import { Databases } from "../../src/store/databases.ts";
 import { PlacedLog } from "../../src/store/far/placed-log.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
+import { SimClient, subscribePacket } from "../support/sim-client.ts";
 import { append, appendRequest } from "../support/store-calls.ts";
 
 const database = "metrics";
@@ -43,35 +45,73 @@ async function start() {
   return { home, other, clock, shard };
 }
 
-/** Cuts the node off as it sends its next request of this kind. Resolves with what ends that. */
-async function giveUp(home: MqttMachine, kind: string, order: () => Promise<unknown>) {
+/** Cuts the node off as it sends its next request of this kind. Returns what ends that. */
+function cutAt(home: MqttMachine, kind: string): () => void {
   const { ask } = ForwardQueue.prototype;
   let mend: (() => void) | undefined;
   const asking = vi.spyOn(ForwardQueue.prototype, "ask");
   asking.mockImplementation(function (this: ForwardQueue, request, ...rest) {
-    if (request.kind === kind) mend ??= cluster.cut(home);
+    if (request.kind === kind) {
+      mend = cluster.cut(home);
+      asking.mockRestore();
+    }
     ask.call(this, request, ...rest);
   });
+  return () => mend!();
+}
+
+/** The cut lasts until the result is called. */
+async function giveUp(home: MqttMachine, kind: string, order: () => Promise<unknown>) {
+  const mend = cutAt(home, kind);
   await expect(cluster.clock.complete(order())).rejects.toMatchObject({
     code: "STORE_FATE_UNKNOWN",
   });
-  asking.mockRestore();
   return async () => {
-    mend!();
+    mend();
     await cluster.clock.advance(15_000);
   };
 }
 
-test.each([
-  { isHeld: true, ttvs: [1] },
-  { isHeld: false, ttvs: [] },
-])("a late drop gives way to a hold that was set since: $isHeld", async ({ isHeld, ttvs }) => {
+/** Unforced, as the admin API asks for it. */
+function drop(machine: MqttMachine): Promise<void> {
+  const owedIn = (shards: readonly number[]) => owedReaders(machine.parts!.store, shards);
+  return at(machine).dropDatabase(database, { owedIn });
+}
+
+test("a late drop gives way to a hold that was set since", async () => {
   const { home, other, clock } = await start();
-  const heal = await giveUp(home, "commit", () => at(home).dropDatabase(database));
-  if (isHeld) await clock.complete(at(other).hold("h", { database }));
+  const heal = await giveUp(home, "commit", () => drop(home));
+  await clock.complete(at(other).hold("h", { database }));
   await heal();
-  const found = at(home).databases();
-  expect(found.filter(({ name }) => name === database).map((each) => each.ttvs)).toEqual(ttvs);
+  expect(at(home).databases().at(-1)).toMatchObject({ name: database, ttvs: 1 });
+});
+
+test.each([
+  { cutMs: 8_000, code: "STORE_DATABASE_NEEDED" },
+  { cutMs: 30_000, code: "STORE_FATE_UNKNOWN" },
+])("a drop that a cut holds up for $cutMs ms takes no backlog of that time", async (row) => {
+  const { home, other, clock } = await start();
+  const reader = await SimClient.connect(other, "reader");
+  await reader.ask(subscribePacket("m/#", 1), "suback");
+  other.parts!.broker!.clients.kick("reader");
+  await clock.advance(1_000);
+  const mend = cutAt(home, "commit");
+  const heard = drop(home).catch((error) => error.code);
+  await clock.advance(2_000);
+  await clock.complete(append(other.parts!.store, appendRequest("m/1", "owed")));
+  await clock.advance(row.cutMs - 2_000);
+  mend();
+  await clock.advance(15_000);
+  const again = await SimClient.connect(other, "reader");
+  await clock.advance(1_000);
+  expect([await heard, again.payloads("m/1")]).toEqual([row.code, ["owed"]]);
+});
+
+test("a drop comes through where nothing was written to `meta` for long", async () => {
+  const { home, clock } = await start();
+  await clock.advance(60_000);
+  await clock.complete(drop(home));
+  expect(at(home).databases()).not.toContainEqual(expect.objectContaining({ name: database }));
 });
 
 test("a drop that is held up behind its last look is refused by a hold of that time", async () => {

@@ -2,6 +2,7 @@
 
 import { type CodedError, isCodedError, Queue, SlimMap, toError } from "../../base/index.ts";
 import type { MapGuard, MapWrite, WriterStamp } from "../api.ts";
+import { conflictSettingsDefault } from "../core/conflicts.ts";
 import { storeErrors } from "../errors.ts";
 import type { Decided, ShardRequest } from "../verdict.ts";
 import type { Commit } from "./transaction.ts";
@@ -108,6 +109,15 @@ export function guardsError(guards: readonly MapGuard[], newest: Newest): CodedE
     return storeErrors.guardFailed({ key });
   }
   return undefined;
+}
+
+/** In `meta`, without a row: a hold deletes, a drop reads (docs/decisions/201-late-orders.md). */
+export const fencePrefix = "fence/";
+
+/** A backlog comes about without a write to `meta`: the age of its look alone must stop a drop. */
+export function isLateDrop({ reads, readUs }: Commit, nowUs: number): boolean {
+  const isOld = nowUs - readUs > conflictSettingsDefault.windowMs * 1_000;
+  return isOld && reads.keys.some((key) => key.startsWith(fencePrefix));
 }
 
 export function preconditionsError(commit: Commit, newest: Newest): CodedError | undefined {

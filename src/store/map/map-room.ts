@@ -45,9 +45,13 @@ export class MapRoom {
     return this.#proposedBytes + this.#uncopiedBytes > 0;
   }
 
+  get isOfMeta(): boolean {
+    return this.#database === "meta";
+  }
+
   /** Deletes pass, and `meta` does: who alters or drops a database to make room writes there. */
   refusalOf(writes: readonly MapWrite[]): CodedError | undefined {
-    const puts = this.#database !== "meta" && writes.some(({ value }) => value !== undefined);
+    const puts = !this.isOfMeta && writes.some(({ value }) => value !== undefined);
     return puts ? this.#member.group.putRefusal : undefined;
   }
 

@@ -49,6 +49,7 @@ import {
   DecisionQueue,
   failureOf,
   guardsError,
+  isLateDrop,
   type Newest,
   preconditionsError,
 } from "./decision.ts";
@@ -472,7 +473,8 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
 
   #checkTransaction(commit: Commit, newest: Newest): CodedError | undefined {
     this.#recent ??= this.#proposedWrites();
-    if (this.#recent.check(readRecords(commit), commit.readUs) !== undefined) {
+    const isLate = this.room.isOfMeta && isLateDrop(commit, this.shard.nowUs());
+    if (isLate || this.#recent.check(readRecords(commit), commit.readUs) !== undefined) {
       return storeErrors.txConflict({ attempts: commit.attempt });
     }
     return preconditionsError(commit, newest);
