@@ -473,7 +473,8 @@ export class MapShard implements MapShardFace, ShardMachine, MapReplica {
 
   #checkTransaction(commit: Commit, newest: Newest): CodedError | undefined {
     this.#recent ??= this.#proposedWrites();
-    const isLate = this.room.isOfMeta && isLateDrop(commit, this.shard.nowUs());
+    // Only a replica logs a conflict, and so has a later time for the next attempt to read at.
+    const isLate = this.#replica && this.room.isOfMeta && isLateDrop(commit, this.shard.nowUs());
     if (isLate || this.#recent.check(readRecords(commit), commit.readUs) !== undefined) {
       return storeErrors.txConflict({ attempts: commit.attempt });
     }

@@ -28,6 +28,14 @@ test.each(["$", "c++/", "#1/", "a/#/"])(
   },
 );
 
+test("a node by itself takes no reader of `fence/` in an idle `meta` for a late drop", async () => {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1 } });
+  const { meta } = (await m.boot()).store;
+  await m.clock.advance(6_000);
+  const read = meta.transact((tx) => tx.get("fence/north"));
+  await expect(m.clock.complete(read)).resolves.toMatchObject({ value: undefined });
+});
+
 test("a transaction writes what a buffer held when it was put", async () => {
   const { shard, m } = await open();
   const scratch = Buffer.alloc(1);
