@@ -62,3 +62,14 @@ test.each([
     expect(bytesEach / blocks[0]!.memoryBytes).toBeLessThan(1.25);
   },
 );
+
+test("open blocks do not count the words of usual topics, which they share", () => {
+  const countedBytes = (pattern: string): number => {
+    const lts = new Lts({ ...ltsSettingsDefault, patterns: [parseTopicFilter(pattern)] });
+    const ttv = makeTtv({ topic: "t/a/b/c/d/e/f/g", timeUs: 1, frame: Buffer.from("v") });
+    const block = new OpenBlock();
+    block.appendAt(sourceOf(ttv), lts.place(ttv.topic, []));
+    return block.memoryBytes;
+  };
+  expect(countedBytes("t/+/+/+/+/+/+/+")).toBe(countedBytes("t/a/b/c/d/e/f/+"));
+});

@@ -42,8 +42,8 @@ export function notedPlace({ note }: { readonly note: unknown }): Place | undefi
 
 /** Longer words are seldom the same. */
 const wordMax = 64;
-/** As many as the cache of places counts as one topic. */
-const usualWordsMax = 4;
+/** As many as the cache of places counts as one short topic. */
+const usualWordsMax = 7;
 const noWords: readonly never[] = [];
 
 let numbersGiven = 0;
@@ -113,9 +113,9 @@ export function textsBytes(varying: readonly string[]): number {
   return 192 + 32 * varying.length;
 }
 
-/** Blocks share a remembered place, but may outlast the cache: they count all but a usual one. */
+/** Blocks share a remembered place, but may outlast the cache: they count its unusual words. */
 function wordsBytes(words: readonly Word[]): number {
-  return words.length > usualWordsMax ? 192 + 104 * words.length : 0;
+  return 104 * Math.max(0, words.length - usualWordsMax);
 }
 
 /** The texts of the words themselves: blocks compare them by the million. */
