@@ -62,11 +62,11 @@ async function dropUnneeded(parts: DropParts, name: string, { owedIn }: Database
     if (by !== "") throw storeErrors.databaseNeeded({ database: name, by });
   };
   await catchUp(parts, database);
-  const storedBefore = storedIn(database);
+  const hasGrown = watchGrowth(database);
   refuseNeeded(await owedBy(database, owedIn), await unreleasedIn(parts, database));
   const refuseNew = (unreleased: number): void => {
     refuseNeeded(nobody, unreleased);
-    if (owedIn === undefined || storedIn(database) <= storedBefore) return;
+    if (owedIn === undefined || !hasGrown()) return;
     const by = "those for whom messages are still being stored in it";
     throw storeErrors.databaseNeeded({ database: name, by });
   };
@@ -110,6 +110,15 @@ async function catchUp({ evidence }: DropParts, { logs, placed }: OpenDatabase):
   await evidence.handedOn();
   await Promise.all(logs.map((log) => log.shard.barrier() ?? cookedApplied(log)));
   await Promise.all(placed.map((each) => each.refresh()));
+}
+
+/** Whether messages may have come since. A copy brings them uncounted, in generations of its own. */
+function watchGrowth(database: OpenDatabase): () => boolean {
+  const storedBefore = storedIn(database);
+  const before = database.logs.map(({ generations }) => generations);
+  return () =>
+    storedIn(database) > storedBefore ||
+    database.logs.some(({ generations }, at) => generations !== before[at]);
 }
 
 function storedIn({ logs, placed }: OpenDatabase): number {

@@ -5,9 +5,11 @@ import { afterEach, expect, test, vi } from "vitest";
 import { sleep } from "../../src/base/index.ts";
 import { ForwardQueue } from "../../src/cluster/core/forward-queue.ts";
 import { releaseVersions, versionOf } from "../../src/cluster/index.ts";
+import { defaultHostSettings } from "../../src/raft/index.ts";
 import { owedReaders } from "../../src/session/index.ts";
 import { Databases } from "../../src/store/databases.ts";
 import { PlacedLog } from "../../src/store/far/placed-log.ts";
+import { LogShard } from "../../src/store/log-shard.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
 import { SimClient, subscribePacket } from "../support/sim-client.ts";
 import { append, appendRequest } from "../support/store-calls.ts";
@@ -23,8 +25,8 @@ afterEach(() => {
 });
 
 /** `other` leads `meta` and the one shard of the database: a cut of `home` begins no election. */
-async function start() {
-  cluster = new MqttCluster("late orders");
+async function start(config: object = {}) {
+  cluster = new MqttCluster("late orders", config);
   await cluster.start();
   const { clock, machines } = cluster;
   const [home, other] = [cluster.machine("a"), cluster.machine("b")];
@@ -78,6 +80,13 @@ function drop(machine: MqttMachine): Promise<void> {
   return at(machine).dropDatabase(database, { owedIn });
 }
 
+async function leaveSession(machine: MqttMachine): Promise<void> {
+  const reader = await SimClient.connect(machine, "reader");
+  await reader.ask(subscribePacket("m/#", 1), "suback");
+  machine.parts!.broker!.clients.kick("reader");
+  await cluster.clock.advance(1_000);
+}
+
 test("a late drop gives way to a hold that was set since", async () => {
   const { home, other, clock } = await start();
   const heal = await giveUp(home, "commit", () => drop(home));
@@ -91,10 +100,7 @@ test.each([
   { cutMs: 30_000, code: "STORE_FATE_UNKNOWN" },
 ])("a drop that a cut holds up for $cutMs ms takes no backlog of that time", async (row) => {
   const { home, other, clock } = await start();
-  const reader = await SimClient.connect(other, "reader");
-  await reader.ask(subscribePacket("m/#", 1), "suback");
-  other.parts!.broker!.clients.kick("reader");
-  await clock.advance(1_000);
+  await leaveSession(other);
   const mend = cutAt(home, "commit");
   const heard = drop(home).catch((error) => error.code);
   await clock.advance(2_000);
@@ -105,6 +111,27 @@ test.each([
   const again = await SimClient.connect(other, "reader");
   await clock.advance(1_000);
   expect([await heard, again.payloads("m/1")]).toEqual([row.code, ["owed"]]);
+});
+
+test("a drop that looks again takes no backlog that came to its node by a copy", async () => {
+  const { home, other, clock } = await start({ log: { segmentBytes: "256KiB", keepTime: "1s" } });
+  const { store } = other.parts!;
+  await leaveSession(other);
+  const staging = vi.spyOn(LogShard.prototype, "stage");
+  const mend = cutAt(home, "commit");
+  const heard = drop(home).catch((error) => error.code);
+  await clock.advance(3_000);
+  const owe = () => clock.complete(append(store, appendRequest("m/1", "owed")));
+  for (let left = defaultHostSettings.keptEntries; left > 0; left--) await owe();
+  for (let left = 3; left > 0; left--) {
+    await clock.advance(1_100);
+    await owe();
+    await clock.complete(store.checkpoint());
+  }
+  cluster.network.reset(({ from, to }) => [from, to].includes(home.name));
+  mend();
+  await clock.advance(15_000);
+  expect([await heard, staging.mock.calls.length]).toEqual(["STORE_DATABASE_NEEDED", 1]);
 });
 
 test("a drop comes through where nothing was written to `meta` for long", async () => {
