@@ -3,8 +3,8 @@
 // Bytes of JavaScript heap allocated by message handled, summed up from the garbage collector's trace of
 // the launched broker. A count and not a time: it says the same on a busy machine. Each scenario has a
 // bound, which a path without an object for each message keeps; above it the exit code is 1.
-// Where objects are made, a second bound is on what outlives minor collections, from a million on
-// (docs/decisions/053-shapes.md). Below 200,000 messages nothing is held to a bound: `isJudged` is false.
+// Where objects are made, a second bound is on what outlives minor collections
+// (docs/decisions/053-shapes.md). Below a million messages nothing is held to a bound: `isJudged` is false.
 //
 //   --messages 1000000   by scenario      --dir bench-data      --only qos1,fanout
 
@@ -23,10 +23,8 @@ const values = readArguments(import.meta.url, {
 });
 const messages = Number(values.messages);
 /** With fewer, the connections of a run and the compiler would break a bound. */
-const messagesMin = 200_000;
+const messagesMin = 1_000_000;
 const isJudged = messages >= messagesMin;
-/** Of the first messages in a process several times as much survives. */
-const isSurvivalJudged = messages >= 1_000_000;
 const collector = fileURLToPath(new URL("support/collect-on-signal.cjs", import.meta.url));
 
 const pairs = ["-P", "4", "-S", "4", "-w", "100"];
@@ -78,7 +76,7 @@ const scenarios = [
     survivingMax: 200,
   },
   // By connection, from its accept to its close.
-  { name: "connect", args: ["connect"], countFlag: "-S", fan: 100, bytesMax: 24_000 },
+  { name: "connect", args: ["connect"], countFlag: "-S", fan: 333, bytesMax: 24_000 },
 ];
 
 /** Adds up what lies between the end of a collection and the begin of the next. */
@@ -123,7 +121,7 @@ async function measured(broker, trace, run) {
 
 function tell({ name, bytesMax, survivingMax }, { bytes, surviving, result }) {
   const faults = faultsOf([result]);
-  const isAbove = bytes > bytesMax || (isSurvivalJudged && surviving > (survivingMax ?? bytesMax));
+  const isAbove = bytes > bytesMax || surviving > (survivingMax ?? bytesMax);
   if ((isJudged && isAbove) || Object.keys(faults).length > 0) process.exitCode = 1;
   const line = { scenario: name, bytesPerMessage: bytes, bytesMax, handled: handledBy(result) };
   process.stdout.write(

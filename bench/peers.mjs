@@ -2,7 +2,7 @@
 //
 //   --brokers flagstone,mosquitto,nats,aedes   who takes part; peers that are missing are installed
 //   --only qos1,store     some scenarios     --runs 3      --seconds 2
-//   --cores pinned,free   broker on one core and load on the other, both free, or both (--smoke: free)
+//   --cores pinned,free   broker on one core and load on the other, and no pinning; or one of them (--smoke: free)
 //   --dir bench-data      a folder on a real disk; tmpfs is refused
 //   --save NAME           keeps the lines, a table and a plot under this name in bench/results;
 //                         until the end, as NAME-partial

@@ -103,7 +103,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "syncs of {{ $labels.instance }} take over 100 ms at the 99th percentile"
-          action: Every ack waits for one. Look for other writers on the disk.
+          action: >-
+            Every ack waits for one. `flagstone doctor` tells whether the node is busy;
+            if not, look for other writers on the disk.
 
       - alert: FlagstoneEventLoopBlocked
         expr: >-

@@ -59,7 +59,7 @@ export async function watchCore(core) {
   const [command, ...args] = pinned(core, [gauge]);
   const child = spawn(command, args, { stdio: ["pipe", "pipe", "inherit"] });
   const lines = createInterface(child.stdout)[Symbol.asyncIterator]();
-  await lines.next();
+  if ((await lines.next()).done) throw new Error(`the gauge does not run on core ${core}`);
   return async () => {
     child.stdin.end();
     return JSON.parse((await lines.next()).value);

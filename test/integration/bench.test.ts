@@ -282,7 +282,7 @@ test("what is made for a message at QoS 2 dies young", { timeout: 300_000 }, asy
 });
 
 test("a connection that only logs in makes little", { timeout: 300_000 }, async () => {
-  const { code, lines } = await bench("allocations", ["--messages", "300000", "--only", "connect"]);
+  const { code, lines } = await bench("allocations", ["--only", "connect"]);
   expect([code, lines.length], JSON.stringify(lines)).toEqual([0, 1]);
 });
 

@@ -141,7 +141,12 @@ const syncBytes = 4096;
 const syncMsSlow = 20;
 const probeName = "doctor.tmp";
 
-type SyncTimes = { readonly median: number; readonly p99: number };
+type SyncTimes = {
+  readonly median: number;
+  readonly p99: number;
+  /** The slow ones were mostly waits for the event loop or for a thread. */
+  readonly isNodeBusy: boolean;
+};
 /** The code of what keeps it from writing. */
 type SyncFault = { readonly fault: string };
 
@@ -167,17 +172,26 @@ async function syncTimes(
 
 async function timeSyncs(file: DiskFile, clock: Clock, answered: () => void): Promise<SyncTimes> {
   const bytes = Buffer.alloc(syncBytes, 1);
-  const times: number[] = [];
-  for (let at = 0; at < syncProbes; at++) {
+  const timed = async (call: () => Promise<unknown>): Promise<number> => {
     const startMs = clock.elapsedMs();
-    await writeFully(file, bytes, 0);
-    await syncFully(file);
-    times.push(clock.elapsedMs() - startMs);
+    await call();
     answered();
+    return clock.elapsedMs() - startMs;
+  };
+  const times: number[] = [];
+  let slowMs = 0;
+  let waitsMs = 0;
+  for (let at = 0; at < syncProbes; at++) {
+    const tookMs = await timed(() => writeFully(file, bytes, 0).then(() => syncFully(file)));
+    times.push(tookMs);
+    if (tookMs <= syncMsSlow) continue;
+    slowMs += tookMs;
+    // This goes the way that write and sync each go, but not to the device.
+    waitsMs += 2 * (await timed(() => file.sizeBytes()));
   }
   times.sort((a, b) => a - b);
   const part = (share: number): number => times[Math.floor((times.length - 1) * share)] ?? 0;
-  return { median: part(0.5), p99: part(0.99) };
+  return { median: part(0.5), p99: part(0.99), isNodeBusy: waitsMs > slowMs / 2 };
 }
 
 /** A full volume passes; a disk that fails does not, and no node runs on it. */
@@ -190,8 +204,10 @@ function syncCheck(sync: SyncTimes | SyncFault): Advice {
   }
   const message = `fdatasync takes ${round(sync.median)} ms, ${round(sync.p99)} ms at the 99th percentile`;
   if (sync.p99 <= syncMsSlow) return { name, state: "ok", message };
-  const help = "Every ack waits for one. Use a faster disk, or one with a protected write cache.";
-  return { name, state: "warning", message, help };
+  const cure = sync.isNodeBusy
+    ? "Most of that is a wait for the busy node, not for the disk: spread clients, lower rates."
+    : "Use a faster disk, or one with a protected write cache.";
+  return { name, state: "warning", message, help: `Every ack waits for one. ${cure}` };
 }
 
 // ---------------------------------------------------------------- the rest

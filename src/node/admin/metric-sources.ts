@@ -70,7 +70,7 @@ function readySources(view: Viewed, ready: ReadyParts): MetricSource[] {
     {
       kind: "histogram",
       name: "log_sync_duration_seconds",
-      help: "how long write and fdatasync of the log took",
+      help: "how long write and fdatasync of the log took, with two waits for the event loop",
       histogram: syncTimes,
     },
     gauge("log_pending_bytes", "bytes queued and not synced yet", () => log.pendingBytes),

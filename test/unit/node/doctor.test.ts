@@ -121,6 +121,14 @@ test("doctor times the syncs of the data disk, and warns of slow and of impossib
     help: expect.stringContaining("faster disk"),
   });
   expect(slow.facts.syncMsP99).toBeGreaterThanOrEqual(40);
+  // On a busy node a call that needs no device comes back as late.
+  for (const on of ["write", "fdatasync", "read"] as const) {
+    disk.inject({ on, path: "doctor.tmp", delayMs: 20, times: 5 });
+  }
+  expect((await look()).sync).toMatchObject({
+    state: "warning",
+    help: expect.stringContaining("not for the disk"),
+  });
   disk.inject({ on: "write", path: "doctor.tmp", fails: "ENOSPC" });
   expect((await look()).sync).toMatchObject({
     ...{ state: "warning", message: "could not write to the data directory (DISK_FULL)" },
