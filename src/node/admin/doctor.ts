@@ -137,6 +137,8 @@ function descriptorCheck(settings: Settings): Advice {
 // ---------------------------------------------------------------- syncs
 
 const syncProbes = 50;
+/** No probe begins later: who asks a node waits for 30 s. */
+const probingMsMax = 5000;
 const syncBytes = 4096;
 const syncMsSlow = 20;
 const probeName = "doctor.tmp";
@@ -181,7 +183,8 @@ async function timeSyncs(file: DiskFile, clock: Clock, answered: () => void): Pr
   const times: number[] = [];
   let slowMs = 0;
   let waitsMs = 0;
-  for (let at = 0; at < syncProbes; at++) {
+  const untilMs = clock.elapsedMs() + probingMsMax;
+  while (times.length < syncProbes && clock.elapsedMs() < untilMs) {
     const tookMs = await timed(() => writeFully(file, bytes, 0).then(() => syncFully(file)));
     times.push(tookMs);
     if (tookMs <= syncMsSlow) continue;
