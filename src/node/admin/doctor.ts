@@ -194,7 +194,9 @@ async function timeSyncs(file: DiskFile, clock: Clock, answered: () => void): Pr
   }
   times.sort((a, b) => a - b);
   const part = (share: number): number => times[Math.floor((times.length - 1) * share)] ?? 0;
-  return { median: part(0.5), p99: part(0.99), isNodeBusy: waitsMs > slowMs / 2 };
+  // Where time ran out, the longest may be the one that took it all.
+  const p99 = part(times.length < syncProbes ? 1 : 0.99);
+  return { median: part(0.5), p99, isNodeBusy: waitsMs > slowMs / 2 };
 }
 
 /** A full volume passes; a disk that fails does not, and no node runs on it. */

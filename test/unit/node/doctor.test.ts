@@ -131,6 +131,8 @@ test("doctor times the syncs of the data disk, and warns of slow and of impossib
   });
   disk.inject({ on: "fdatasync", path: "doctor.tmp", delayMs: 1000, times: 5 });
   expect((await look()).facts.syncMsMedian).toBeGreaterThanOrEqual(1000);
+  disk.inject({ on: "fdatasync", path: "doctor.tmp", delayMs: 6000, skip: 3 });
+  expect((await look()).sync).toMatchObject({ state: "warning" });
   disk.inject({ on: "write", path: "doctor.tmp", fails: "ENOSPC" });
   expect((await look()).sync).toMatchObject({
     ...{ state: "warning", message: "could not write to the data directory (DISK_FULL)" },
