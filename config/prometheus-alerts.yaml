@@ -95,26 +95,27 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value }} critical alarms"
           action: "`flagstone alarms` names them with what to do."
 
+      # The time of a sync has two waits for the event loop in it, which are not the disk's.
       - alert: FlagstoneSlowDisk
         expr: >-
           histogram_quantile(0.99, sum by (le, instance)
-          (rate(flagstone_log_sync_duration_seconds_bucket[5m]))) > 0.1
+          (rate(flagstone_log_sync_duration_seconds_bucket[5m])))
+          - 2 * histogram_quantile(0.99, sum by (le, instance)
+          (rate(flagstone_event_loop_delay_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "syncs of {{ $labels.instance }} take over 100 ms at the 99th percentile"
-          action: >-
-            Every ack waits for one. `flagstone doctor` tells whether the node is busy;
-            if not, look for other writers on the disk.
+          action: Every ack waits for one. `flagstone doctor` times the disk; look for other writers.
 
       - alert: FlagstoneEventLoopBlocked
         expr: >-
           histogram_quantile(0.99, sum by (le, instance)
-          (rate(flagstone_event_loop_delay_seconds_bucket[5m]))) > 0.2
+          (rate(flagstone_event_loop_delay_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "the event loop of {{ $labels.instance }} is late by over 200 ms"
+          summary: "the event loop of {{ $labels.instance }} is late by over 100 ms"
           action: The node has more to do than one core can; spread clients, lower rates.
 
       - alert: FlagstoneQuotaNear

@@ -19,7 +19,7 @@ export type MetricSource =
       readonly counters: Readonly<Record<string, number>>;
     }
   | {
-      readonly kind: "gauge";
+      readonly kind: "gauge" | "counter";
       readonly name: string;
       readonly help: string;
       readonly read: () => number | readonly Sample[];
@@ -125,7 +125,7 @@ export function familiesOf(sources: readonly MetricSource[]): Family[] {
       const value = source.read();
       return typeof value === "number" ? [{ value }] : value;
     };
-    return [{ name, type: "gauge", help, samples }];
+    return [{ name, type: source.kind, help, samples }];
   });
 }
 

@@ -7,7 +7,7 @@ import { readMemory } from "../proc.ts";
 import { version } from "../version.ts";
 import type { ReadyParts, Viewed } from "./view.ts";
 
-type Gauge = Extract<MetricSource, { kind: "gauge" }>;
+type Gauge = Extract<MetricSource, { read: unknown }>;
 
 const gauge = (name: string, help: string, read: Gauge["read"]): MetricSource => ({
   kind: "gauge",
@@ -40,13 +40,16 @@ function processSources(view: Viewed): MetricSource[] {
     gauge("process_heap_used_bytes", "JavaScript heap in use", () => readMemory().heapUsed),
     gauge("process_external_memory_bytes", "memory of buffers", () => readMemory().external),
     gauge("process_uptime_seconds", "time since the process began", () => process.uptime()),
-    gauge("process_cpu_seconds", "processor time used, by kind", () => {
-      const { user, system } = process.cpuUsage();
-      return [
-        { labels: { kind: "user" }, value: user / 1e6 },
-        { labels: { kind: "system" }, value: system / 1e6 },
-      ];
-    }),
+    {
+      kind: "counter",
+      name: "process_cpu_seconds_total",
+      help: "processor time used, by kind",
+      read: () =>
+        Object.entries(process.cpuUsage()).map(([kind, us]) => ({
+          labels: { kind },
+          value: us / 1e6,
+        })),
+    },
     {
       kind: "histogram",
       name: "event_loop_delay_seconds",

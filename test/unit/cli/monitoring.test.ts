@@ -36,7 +36,8 @@ function expectKnown(expression: string): void {
       if (!fromScrape.has(label))
         expect(metric?.labels, `${name}{${label}}`).toContain(`\`${label}\``);
     }
-    if (metric?.type === "counter") expect(expression, name).toMatch(/rate\(|increase\(/);
+    const isRated = new RegExp(`(rate|increase)\\(${name}`).test(expression);
+    expect(isRated, `a rate of ${name}`).toBe(metric?.type !== "gauge");
   }
 }
 
