@@ -36,6 +36,8 @@ test.each([
   { levels: 1, frequent: 0 },
   { levels: 4, frequent: 0 },
   { levels: 127, frequent: 0 },
+  { levels: 1, frequent: 4 },
+  { levels: 7, frequent: 4 },
   { levels: 127, frequent: 4 },
 ])(
   "an open block of new topics holds what it counts: $levels levels vary, beside $frequent known",
@@ -63,13 +65,13 @@ test.each([
   },
 );
 
-test("open blocks do not count the words of usual topics, which they share", () => {
+test("later blocks do not count the words of usual topics, which they share", () => {
   const countedBytes = (pattern: string): number => {
     const lts = new Lts({ ...ltsSettingsDefault, patterns: [parseTopicFilter(pattern)] });
     const ttv = makeTtv({ topic: "t/a/b/c/d/e/f/g", timeUs: 1, frame: Buffer.from("v") });
-    const block = new OpenBlock();
-    block.appendAt(sourceOf(ttv), lts.place(ttv.topic, []));
-    return block.memoryBytes;
+    const blocks = [new OpenBlock(), new OpenBlock()];
+    for (const block of blocks) block.appendAt(sourceOf(ttv), lts.place(ttv.topic, []));
+    return blocks[1]!.memoryBytes;
   };
   expect(countedBytes("t/+/+/+/+/+/+/+")).toBe(countedBytes("t/a/b/c/d/e/f/+"));
 });

@@ -26,8 +26,8 @@ export type Place = {
   /** The block that took a TTV of the topic last, and the topic's id in it. */
   block: number;
   topicId: number;
-  /** Memory that a block counts for keeping it. */
-  readonly countedBytes: number;
+  /** Memory that the next block counts for keeping it. */
+  countedBytes: number;
   /** What summaries hold of the whole topic, made with the first. */
   key: number | undefined;
   /** The filters that match the topic, as of this version of them. */
@@ -59,6 +59,7 @@ export class WordTable {
   readonly #words = new Map<string, Word>();
   readonly #wordsMax: number;
   #number = nextNumber();
+  #madeCount = 0;
 
   constructor(wordsMax: number) {
     this.#wordsMax = wordsMax;
@@ -66,7 +67,9 @@ export class WordTable {
 
   /** `isKept`: the place is remembered, so that the topic seldom has another meanwhile. */
   place(stream: number, varying: readonly string[], isKept: boolean): Place {
+    const madeBefore = this.#madeCount;
     const words = isKept ? this.#wordsOf(varying) : undefined;
+    const newCount = this.#madeCount - madeBefore;
     return {
       // What each TTV asks for stands first: the processor fetches it together.
       matchesVersion: -1,
@@ -75,7 +78,7 @@ export class WordTable {
       stream,
       block: 0,
       topicId: 0,
-      countedBytes: words === undefined ? textsBytes(varying) : wordsBytes(words),
+      countedBytes: words === undefined ? textsBytes(varying) : firstBytes(words, newCount),
       varying: words === undefined ? varying : textsOf(words),
       words,
       key: undefined,
@@ -104,6 +107,7 @@ export class WordTable {
     if (known !== undefined) return known;
     const word = { text, dictionary: 0, id: 0, level: -1, key: 0 };
     this.#words.set(text, word);
+    this.#madeCount++;
     return word;
   }
 }
@@ -111,6 +115,16 @@ export class WordTable {
 /** Estimate for a place without words, which as a rule one block keeps: object, list, texts. */
 export function textsBytes(varying: readonly string[]): number {
   return 192 + 32 * varying.length;
+}
+
+/** A block has counted it for the first time. Where the topic comes again, others share it. */
+export function countAsShared(place: Place): void {
+  if (place.words !== undefined) place.countedBytes = wordsBytes(place.words);
+}
+
+/** The topic may never come again, and its block outlast the cache: object, lists, new words. */
+function firstBytes(words: readonly Word[], newCount: number): number {
+  return Math.max(128 + 16 * words.length + 88 * newCount, wordsBytes(words));
 }
 
 /** Blocks share a remembered place, but may outlast the cache: they count its unusual words. */

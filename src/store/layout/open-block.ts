@@ -8,7 +8,7 @@
 
 import { assert, SlimMap, viewOf } from "../../base/index.ts";
 import { rememberedTopicMax } from "../../topic/index.ts";
-import { nextNumber, type Place, textsBytes } from "../core/place.ts";
+import { countAsShared, nextNumber, type Place, textsBytes } from "../core/place.ts";
 import { type ResidualPattern, residualMatches } from "../core/structure.ts";
 import { sourceOf, type Ttv, type TtvRunSource, type TtvSource } from "../types.ts";
 import type { TtvBatch } from "./ttv-view.ts";
@@ -291,6 +291,7 @@ export class OpenBlock implements TtvBatch {
     if (topic.length > rememberedTopicMax) return this.#topicIdFor(topic, place.varying);
     const id = this.#addTopic(topic, place);
     this.#dictionaryBytes += place.countedBytes;
+    if (place.block === 0) countAsShared(place);
     place.block = this.#number;
     place.topicId = id;
     this.#arePlaces &&= place.words !== undefined && place.table === this.places?.[0]?.table;
