@@ -36,6 +36,8 @@ const reserveShare = (1 - nearLimitShare) / (classCount - 1);
 /** Of all classes: more than that of a small total, where two large messages would leave none. */
 export const reserveBytesMin = 32 * 1024 * 1024;
 const lookMs = 1000;
+/** Each closes a socket: some milliseconds. The rest are cut in the next turns. */
+export const cutsPerTurnMax = 128;
 /** Longer than a read of a busy disk: one that hangs keeps its room from others for so long. */
 export const expectedMsMax = 250;
 /** Between two looks at who is still reading. */
@@ -376,28 +378,38 @@ export class OutboundTotal {
   #lookLater(): void {
     if (!this.#isMuchHeld()) return;
     this.#cancelLook ??= this.#parts.clock.schedule(lookMs, () => {
-      if (this.#isMuchHeld()) this.#look(this.#parts.clock.elapsedMs());
-      this.#cancelLook = undefined;
-      this.#lookLater();
+      if (this.#isMuchHeld()) this.#look(this.#stalled(this.#isNearLimit()));
+      else this.#cancelLook = undefined;
     });
   }
 
-  #look(nowMs: number): void {
-    this.#cutStalled(nowMs);
-    this.wakeWaiting();
-    if (this.#mayHaveWaiting && nowMs - this.#saidFullMs >= fullLineMs) this.#sayFull(nowMs);
-  }
-
-  #cutStalled(nowMs: number): void {
-    const { counters, log } = this.#parts;
-    const isNearLimit = this.#isNearLimit();
-    for (const [holder, holding] of this.#holdings) {
-      const patienceMs = isNearLimit ? patienceMsOf(holder, holding) : stallMs;
-      if (holder.stalledMs(nowMs) < patienceMs) continue;
+  /** It goes on to the last of them, however much room the first have made. */
+  #look(stalled: Iterator<Holder, void>): void {
+    const { clock, counters, log } = this.#parts;
+    for (let count = 0; count < cutsPerTurnMax; count++) {
+      const { done, value: holder } = stalled.next();
+      if (done) return this.#endLook(clock.elapsedMs());
       const { remote, countedBytes } = holder;
       counters.outboundCuts++;
       log.warn("broker.outbound_stalled", { remote, sizeBytes: countedBytes });
       holder.cut();
+    }
+    this.#cancelLook = clock.schedule(0, () => this.#look(stalled));
+  }
+
+  #endLook(nowMs: number): void {
+    this.wakeWaiting();
+    if (this.#mayHaveWaiting && nowMs - this.#saidFullMs >= fullLineMs) this.#sayFull(nowMs);
+    this.#cancelLook = undefined;
+    this.#lookLater();
+  }
+
+  /** Each is judged when its turn has come. */
+  *#stalled(isNearLimit: boolean): Generator<Holder, void> {
+    const { clock } = this.#parts;
+    for (const [holder, holding] of this.#holdings) {
+      const patienceMs = isNearLimit ? patienceMsOf(holder, holding) : stallMs;
+      if (holder.stalledMs(clock.elapsedMs()) >= patienceMs) yield holder;
     }
   }
 

@@ -1,5 +1,5 @@
 import { expect, test } from "vitest";
-import { stallMs, stallNearLimitMs } from "../../../src/broker/outbound-total.ts";
+import { cutsPerTurnMax, stallMs, stallNearLimitMs } from "../../../src/broker/outbound-total.ts";
 import { BrokerWorld } from "../../support/broker-world.ts";
 import type { ConnectFields, RawMqtt } from "../../support/raw-mqtt.ts";
 
@@ -8,8 +8,8 @@ const durable = { properties: { sessionExpiryS: 3600 } };
 /** More than the simulated system takes of a connection. */
 const large = "x".repeat(200_000);
 
-async function start() {
-  const settings = { outboundTotalBytesMax: totalBytes };
+async function start(outboundTotalBytesMax = totalBytes) {
+  const settings = { outboundTotalBytesMax };
   const world = await BrokerWorld.start({ settings, isWhole: true });
   let made = 0;
   const readers = async (count: number, filter: string, fields: ConnectFields = {}) => {
@@ -86,6 +86,19 @@ test("at the limit small messages pass, and large ones once stalled connections 
   expect(quick!.take().length).toBe(1);
   expect(world.broker.counters.outboundCuts).toBe(4);
   expect(world.events("broker.outbound_stalled").length).toBe(4);
+});
+
+test("a crowd that has stalled is cut over several turns, to the last of it", async () => {
+  const count = 3 * cutsPerTurnMax;
+  const { world, p, stalled } = await start(count * large.length);
+  await stalled(count, "t");
+  p.publish("t", large, { id: 1 });
+  const { counters } = world.broker;
+  await world.clock.runUntil(() => counters.outboundCuts > 0);
+  expect(counters.outboundCuts).toBe(cutsPerTurnMax);
+  const holderCount = cutsPerTurnMax + Math.floor(world.broker.outboundBytes / large.length);
+  await world.advance(10);
+  expect(counters.outboundCuts).toBe(holderCount);
 });
 
 test("near the limit those who stall are cut in seconds, before a burst fills the queue of another", async () => {
