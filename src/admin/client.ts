@@ -36,7 +36,10 @@ export type AdminClientOptions = {
   /** `http://127.0.0.1:18083`. */
   readonly url: string;
   readonly key?: string;
-  /** Default 30 s, and no limit for `hashShard`, `endSessions` and a call with `count: "exact"`. */
+  /**
+   * Default 30 s; 5 minutes for `dropDatabase`, and no limit for `hashShard`, `endSessions` and a
+   * call with `count: "exact"`.
+   */
   readonly timeoutMs?: number;
   /** Default: the global one. */
   readonly fetch?: AdminFetch;
@@ -55,6 +58,8 @@ type Call = {
 };
 
 const timeoutMsDefault = 30_000;
+/** A cluster makes eight attempts, each of which may wait for a majority twice. */
+const dropTimeoutMs = 300_000;
 
 export function createAdminClient(options: AdminClientOptions): AdminClient {
   const functions = operationNames.map((name) => [
@@ -101,7 +106,8 @@ async function request(
   if (options.key !== undefined) headers.authorization = `Bearer ${options.key}`;
   if (call.body !== undefined) headers["content-type"] = "application/json";
   const isLong = call.query?.count === "exact" || name === "hashShard" || name === "endSessions";
-  const timeoutMs = options.timeoutMs ?? (isLong ? undefined : timeoutMsDefault);
+  const usualMs = name === "dropDatabase" ? dropTimeoutMs : timeoutMsDefault;
+  const timeoutMs = options.timeoutMs ?? (isLong ? undefined : usualMs);
   let response: FetchResponse;
   let text: string;
   try {

@@ -6,9 +6,10 @@
 // Other nodes write on until they hear of the drop; a hold that they set conflicts with it, and so
 // does a last look that has grown old.
 
-import { type Logger, toError } from "../base/index.ts";
+import { isCodedError, type Logger, toError } from "../base/index.ts";
 import { cookedApplied } from "./applied-waits.ts";
 import { builtInDatabases } from "./catalog.ts";
+import { conflictSettingsDefault } from "./core/conflicts.ts";
 import { type Databases, holdsByShard, type OpenDatabase, shardOf } from "./databases.ts";
 import { storeErrors } from "./errors.ts";
 import type { EvidenceRouter } from "./evidence-router.ts";
@@ -44,7 +45,10 @@ const nobody: OwedReaders = { sessions: 0, groups: 0, names: [] };
 /** Packet ids whose evidence is moved at a time. */
 const movesMax = 512;
 
-/** @throws STORE_DATABASE_NOT_FOUND, STORE_DATABASE_BUILT_IN, STORE_DATABASE_NEEDED. */
+/**
+ * @throws STORE_DATABASE_NOT_FOUND, STORE_DATABASE_BUILT_IN, STORE_DATABASE_NEEDED,
+ * STORE_DATABASE_DROP_LATE.
+ */
 export async function dropDatabase(
   parts: DropParts,
   database: string,
@@ -74,10 +78,16 @@ async function dropUnneeded(parts: DropParts, name: string, { owedIn }: Database
     await catchUp(parts, database);
     refuseNew(await unreleasedIn(parts, database));
     await keepEvidence(parts, database);
-    await parts.changes.drop(name, database.record.shards[0], async () => {
-      await catchUp(parts, database);
-      refuseNew(0);
-    });
+    try {
+      await parts.changes.drop(name, database.record.shards[0], async () => {
+        await catchUp(parts, database);
+        refuseNew(0);
+      });
+    } catch (error) {
+      if (parts.barrier === undefined || !isCodedError(error, "STORE_TX_CONFLICT")) throw error;
+      const seconds = conflictSettingsDefault.windowMs / 1000;
+      throw storeErrors.databaseDropLate({ database: name, seconds }, error);
+    }
   });
 }
 

@@ -232,6 +232,13 @@ export const storeErrors = defineErrors({
     message: "database {database} is needed by {by}",
     help: "Release the holds and let the sessions read, or purge them; take its topics away if it is still written to. `--force` drops it all the same.",
   },
+  databaseDropLate: {
+    code: "STORE_DATABASE_DROP_LATE",
+    kind: "retry",
+    message:
+      "database {database} was not dropped: at each attempt the last look for who needs it was more than {seconds} s old at the commit, or a hold or a change came between",
+    help: "Nothing of it is gone. See `cluster status` for nodes that are slow or cut off, and try again, at best at the leader of its shards. `--force` drops it without that look, whoever needs it.",
+  },
   layoutUnfit: {
     code: "STORE_LAYOUT_UNFIT",
     kind: "invalid",

@@ -361,7 +361,8 @@ export interface StoreOperator {
   alterDatabase(name: string, change: DatabaseChange): Promise<DatabaseInfo>;
   /**
    * Its data go in the background.
-   * @throws STORE_DATABASE_NOT_FOUND, STORE_DATABASE_BUILT_IN, STORE_DATABASE_NEEDED.
+   * @throws STORE_DATABASE_NOT_FOUND, STORE_DATABASE_BUILT_IN, STORE_DATABASE_NEEDED,
+   * STORE_DATABASE_DROP_LATE.
    */
   dropDatabase(name: string, options?: DatabaseDropOptions): Promise<void>;
   /** The shard of a map database made by `createDatabase`. */

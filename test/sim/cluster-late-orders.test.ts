@@ -275,6 +275,18 @@ test("a drop whose looks at evidence are slow comes through while `meta` is writ
   await clock.complete(at(home).dropDatabase(database), 120_000);
 });
 
+test("a drop whose every look is too old says that nothing was dropped", async () => {
+  const { home, clock } = await start();
+  const slow = vi.spyOn(PlacedLog.prototype, "refresh");
+  slow.mockImplementation(() => sleep(clock, 6_000));
+  await expect(clock.complete(drop(home), 120_000)).rejects.toMatchObject({
+    code: "STORE_DATABASE_DROP_LATE",
+    message: expect.stringContaining("database metrics was not dropped"),
+  });
+  expect(at(home).databases().at(-1)).toMatchObject({ name: database, ttvs: 1 });
+  await clock.complete(at(home).dropDatabase(database, { force: true }));
+});
+
 test("a hold has no node look at its catalogue and its folders", async () => {
   const { home, clock } = await start();
   const sweep = vi.spyOn(Databases.prototype, "sweep");

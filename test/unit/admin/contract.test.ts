@@ -1,5 +1,5 @@
 import { Validator } from "@seriousme/openapi-schema-validator";
-import { expect, test } from "vitest";
+import { expect, test, vi } from "vitest";
 import { createAdminClient } from "../../../src/admin/client.ts";
 import { operationNames, operations } from "../../../src/admin/contract.ts";
 import { openApiDocument } from "../../../src/admin/openapi.ts";
@@ -116,4 +116,11 @@ test("the client says what is wrong with an address", async () => {
   const other = (async () => new Response("<html>")) as typeof fetch;
   const somebody = createAdminClient({ url: "http://x", fetch: other });
   await expect(somebody.getStatus()).rejects.toThrow("which no Flagstone does");
+});
+
+test("the client waits for a drop as long as eight slow attempts take", async () => {
+  using timeout = vi.spyOn(AbortSignal, "timeout");
+  const admin = createAdminClient({ url: "http://x", fetch: async () => new Response("{}") });
+  await admin.dropDatabase({ params: { database: "d" }, query: {} });
+  expect(timeout.mock.calls[0]![0]).toBeGreaterThan(8 * 30_000);
 });
