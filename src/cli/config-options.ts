@@ -2,7 +2,13 @@
 // win over `--set`.
 
 import { type Config, readConfig } from "../node/config/config.ts";
-import { type ConfigFiles, readAgain, readAhead, readAtStart } from "../node/config/files.ts";
+import {
+  type ConfigFiles,
+  readAgain,
+  readAhead,
+  readAtStart,
+  readSecretsAhead,
+} from "../node/config/files.ts";
 import type { Assignment } from "../node/config/raw.ts";
 import type { CommandInput } from "./command.ts";
 
@@ -22,17 +28,25 @@ export function configAgain(input: CommandInput): Config {
   return configBy(readAgain, input, input.options.text("config"));
 }
 
-/** Where the file's volume may hang. @throws the same. */
+/** Where the volume of the file, or of a secret, may hang. @throws the same. */
 export async function configThrough(
   read: (path: string) => Promise<Buffer>,
   input: CommandInput,
 ): Promise<Config> {
   const file = input.options.text("config");
-  return configBy(
-    file === undefined ? readAtStart : await readAhead(file, read(file)),
-    input,
-    file,
-  );
+  const { config } = file === undefined ? readAtStart : await readAhead(file, read(file));
+  const paths = new Set<string>();
+  const notePath = (path: string) => {
+    paths.add(path);
+    return { reason: "it is not read yet" };
+  };
+  try {
+    return configBy({ config, secret: notePath }, input, file);
+  } catch (error) {
+    // With secrets this has only told their files; the other faults come again.
+    if (paths.size === 0) throw error;
+  }
+  return configBy({ config, secret: await readSecretsAhead(paths, read) }, input, file);
 }
 
 function configBy(

@@ -357,6 +357,22 @@ describe("an operator", () => {
       expect(writing.stdout).not.toContain("the report is in");
     }));
 
+  test("with a secret or saved API keys that hang: doctor names the file and ends", () =>
+    withTemporaryFolder(async (folder) => {
+      const [secret, contexts] = [join(folder, "secret"), join(folder, "flagstone/contexts.json")];
+      await mkdir(join(folder, "flagstone"));
+      execFileSync("mkfifo", [secret, contexts]);
+      const [reading, asking] = await Promise.all([
+        runFlagstone(["doctor", "--data", folder], {
+          env: { FLAGSTONE__AUTHENTICATION__JWT__SECRET_FILE: secret },
+        }),
+        runFlagstone(["doctor"], { env: { XDG_CONFIG_HOME: folder } }),
+      ]);
+      expect([reading.code, asking.code]).toEqual([3, 2]);
+      expect(reading.stderr).toMatch(/SECRET_FILE.*timed out after 10 s/);
+      expect(asking.stderr).toContain(`"${contexts}": timed out after 10 s`);
+    }));
+
   test("sees the node drain: not ready, then gone", () =>
     operated(async ({ broker, url }) => {
       const clients = await Promise.all(

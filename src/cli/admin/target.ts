@@ -41,10 +41,12 @@ export type Contexts = {
   readonly contexts: Readonly<Record<string, Context>>;
 };
 
-type Asking = Pick<CommandInput, "options" | "io">;
+/** `contexts`: where they have been read ahead. */
+type Asking = Pick<CommandInput, "options" | "io"> & { readonly contexts?: Contexts };
 
 /** @throws CLI_USAGE, CLI_FILE_UNREADABLE. */
-export function targetUrlOf({ options, io }: Asking, saved = contextOf(options, io)): string {
+export function targetUrlOf(asking: Asking, saved = contextOf(asking)): string {
+  const { options, io } = asking;
   const given = options.text("url") ?? io.environment.FLAGSTONE_URL;
   const url = checkUrl(given ?? saved?.url ?? urlDefault);
   const named = options.has("context") && !options.has("url") ? saved : undefined;
@@ -59,9 +61,10 @@ export function clientOf(asking: Asking): AdminClient {
 }
 
 /** @throws CLI_USAGE, CLI_FILE_UNREADABLE. */
-export function targetOf({ options, io }: Asking): AdminClientOptions {
-  const saved = contextOf(options, io);
-  const url = targetUrlOf({ options, io }, saved);
+export function targetOf(asking: Asking): AdminClientOptions {
+  const { options, io } = asking;
+  const saved = contextOf(asking);
+  const url = targetUrlOf(asking, saved);
   const isSaved = saved !== undefined && isSameAddress(url, saved.url);
   const key =
     options.text("key") ?? io.environment.FLAGSTONE_KEY ?? (isSaved ? saved.key : undefined);
@@ -96,9 +99,9 @@ export function checkUrl(text: string): string {
   });
 }
 
-function contextOf(options: CommandInput["options"], io: Io): Context | undefined {
+function contextOf({ options, io, contexts: ahead }: Asking): Context | undefined {
   const wanted = options.text("context");
-  const { current, contexts } = readContexts(io);
+  const { current, contexts } = ahead ?? readContexts(io);
   const name = wanted ?? io.environment.FLAGSTONE_CONTEXT ?? current;
   if (name === undefined) return undefined;
   const found = Object.hasOwn(contexts, name) ? contexts[name] : undefined;
@@ -121,10 +124,30 @@ export function readContexts(io: Io): Contexts {
   try {
     text = fs.readFileSync(path, "utf8");
   } catch (error) {
-    const { code, message } = toError(error) as NodeJS.ErrnoException;
-    if (code === "ENOENT" || code === "ENOTDIR") return none;
-    throw cliErrors.unreadableFile({ path, reason: message }, error);
+    return noneIfMissing(path, error);
   }
+  return contextsIn(path, text);
+}
+
+/** The same, by a read that may give up. */
+export function contextsThrough(
+  read: (path: string) => Promise<Buffer>,
+  io: Io,
+): Promise<Contexts> {
+  const path = contextsPath(io);
+  return read(path).then(
+    (bytes) => contextsIn(path, bytes.toString("utf8")),
+    (error: unknown) => noneIfMissing(path, error),
+  );
+}
+
+function noneIfMissing(path: string, error: unknown): Contexts {
+  const { code, message } = toError(error) as NodeJS.ErrnoException;
+  if (code === "ENOENT" || code === "ENOTDIR") return none;
+  throw cliErrors.unreadableFile({ path, reason: message }, error);
+}
+
+function contextsIn(path: string, text: string): Contexts {
   const found = parseContexts(text);
   if (found === undefined) {
     throw cliErrors.unreadableFile({ path, reason: "it is not what this program wrote" });

@@ -6,13 +6,13 @@ import { readFile, writeFile } from "node:fs/promises";
 import type { AdminClient, Doctor } from "../../admin/client.ts";
 import { isCodedError, toError } from "../../base/errors.ts";
 import { formatOf, outputOption, printed } from "../admin/output.ts";
-import { clientOf, targetOptions } from "../admin/target.ts";
+import { clientOf, contextsThrough, targetOptions } from "../admin/target.ts";
 import type { Command, CommandInput, Io } from "../command.ts";
 import { cliErrors } from "../errors.ts";
 import { exitCodes } from "../exit-codes.ts";
 import { withTimeout } from "../timeout.ts";
 
-/** For the files of `--config` and `--bundle`: as long as for the volume of the data. */
+/** For each file that the command reads or writes: as long as for the volume of the data. */
 const fileWaitMsMax = 10_000;
 
 export const doctor: Command = {
@@ -54,7 +54,8 @@ export const doctor: Command = {
 type Found = { readonly doctor: Doctor; readonly more: Readonly<Record<string, unknown>> };
 
 async function askNode(input: CommandInput): Promise<Found> {
-  const admin = clientOf(input);
+  const contexts = await contextsThrough((path) => inTime(readFile(path), input.io), input.io);
+  const admin = clientOf({ ...input, contexts });
   const found = await admin.runDoctor();
   return { doctor: found, more: input.options.has("bundle") ? await details(admin) : {} };
 }

@@ -4,7 +4,7 @@
 
 import { readFileSync, type Stats, statSync } from "node:fs";
 import { devNull } from "node:os";
-import { toError } from "../../base/index.ts";
+import { assertPresent, toError } from "../../base/index.ts";
 import { configErrors } from "../errors.ts";
 import type { ConfigSources } from "./config.ts";
 import type { ReadSecret } from "./environment.ts";
@@ -30,6 +30,21 @@ export async function readAhead(path: string, reading: Promise<Buffer>): Promise
     throw configErrors.unreadable({ path, reason: plainReason(error) }, error);
   });
   return { ...readAtStart, config: (name) => ({ name, bytes }) };
+}
+
+/** The same for files that hold a secret, all at once. */
+export async function readSecretsAhead(
+  paths: Iterable<string>,
+  read: (path: string) => Promise<Buffer>,
+): Promise<ReadSecret> {
+  const secrets = new Map<string, ReturnType<ReadSecret>>();
+  const readOne = (path: string) =>
+    read(path).then(
+      (bytes) => secrets.set(path, { text: bytes.toString("utf8") }),
+      (error: unknown) => secrets.set(path, { reason: plainReason(error) }),
+    );
+  await Promise.all(Array.from(paths, readOne));
+  return (path) => assertPresent(secrets.get(path), "a secret was read ahead");
 }
 
 /** @throws an Error that says why not. */
