@@ -11,7 +11,7 @@ import {
   StoredRun,
 } from "../../src/mqtt/index.ts";
 import { amount } from "../support/amount.ts";
-import { publishing } from "../support/raw-mqtt.ts";
+import { type PublishFields, publishing } from "../support/raw-mqtt.ts";
 
 const nowUs = 1e15;
 const versions = fc.constantFrom<MqttVersion>(4, 5);
@@ -87,4 +87,17 @@ test("the frames of a run go out as each would by itself, in any form", () => {
     }),
     { numRuns: amount(100, 500) },
   );
+});
+
+test("stored frames that need more than a patch are no run", () => {
+  const fills = (fields: PublishFields, expiryUs = 0): boolean => {
+    const frames = encodePacket(publishing("t", "x", fields), 5);
+    const frameStart = (index: number) => index * frames.length;
+    const stored = { frames, frameStart, expiryUs: () => expiryUs, expiryOffset: () => 0 };
+    return new StoredRun().fill({ ...stored, qos: 1 }, 1, 5);
+  };
+  expect(fills({})).toBe(true);
+  expect([fills({ qos: 0 }), fills({ retain: true })]).toEqual([false, false]);
+  // It expires, and has no place to say so.
+  expect(fills({}, nowUs)).toBe(false);
 });

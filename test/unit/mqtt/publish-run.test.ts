@@ -63,6 +63,13 @@ describe("a run", () => {
     expect(read(bytes, 5)?.expiry).toEqual({ timesUs: [3_000_001, 1], offsets: [9, 10] });
   });
 
+  test("that is cut keeps no expiry of what it has lost: the next run's are joined to them", () => {
+    const expiring = publishing("a", "x", { properties: { messageExpiryS: 3 } });
+    const run = read(frames([expiring, expiring], 5), 5)!;
+    run.cut(1);
+    expect(run.expiry).toEqual({ timesUs: [3_000_001], offsets: [9] });
+  });
+
   test("takes no frame that is faulty, cut, or too large", () => {
     const whole = frames([publishing("a", "payload")]);
     for (let length = 0; length < whole.length; length++) {
@@ -70,7 +77,8 @@ describe("a run", () => {
     }
     expect(new RunReader().read(whole, 0, whole.length - 1, context4, undefined)).toBeUndefined();
     expect(read(Buffer.from("32050001610000", "hex"))).toBeUndefined(); // packet id 0
-    expect(read(Buffer.from("328500016100010000", "hex"))).toBeUndefined(); // long length
+    expect(read(Buffer.from("3285000001610001", "hex"))).toBeUndefined(); // long length
+    expect(read(Buffer.from("3203000161c000", "hex"))).toBeUndefined(); // no id, a ping behind
     expect(read(Buffer.from("32040000000100", "hex"))).toBeUndefined(); // empty topic
     expect(read(Buffer.from("320500012b0001", "hex"))).toBeUndefined(); // wildcard
     expect(read(Buffer.from("3205000161000178", "hex"), 5)).toBeUndefined(); // property length cut
@@ -153,6 +161,8 @@ test("PUBACKs of success are read together, up to anything else", () => {
   expect(acks.count).toBe(0);
   acks.read(Buffer.from("400200", "hex"), 0);
   expect(acks.count).toBe(0);
+  acks.read(Buffer.from("40020001".repeat(1100), "hex"), 0);
+  expect([acks.count, acks.end]).toEqual([runFramesMax, 4 * runFramesMax]);
 });
 
 describe("the table of topics", () => {
@@ -268,6 +278,24 @@ describe("a connection whose owner takes runs", () => {
     }).say(connect5);
     talk.say("400200014002000240030003104002000440020005");
     expect(heard).toEqual(["1,2", "3 16", "4,5"]);
+  });
+
+  test.each([
+    ["PUBLISHes", "3003000174"],
+    ["PUBACKs", "40020001"],
+    ["acks of QoS 2", "50020001"],
+  ])("takes %s for a sign of life", (_, bytes) => {
+    const events = { onPublishRun: () => true, onPubacks: () => true };
+    const talk = new Conversation({ events }).say({ ...connect4, keepAliveS: 10 });
+    expect(talk.wait(9000).say(bytes).connection.deadlineMs).toBe(talk.nowMs + 15_000);
+  });
+
+  test("owes a run that fills its Receive Maximum, and has all of it again with the acks", () => {
+    const { connection } = new Conversation({ settings: { receiveMaximum: 3 } }).say(connect5);
+    const runOf = (...ids: number[]) => read(frames(ids.map((id) => publishing("t", "", { id }))))!;
+    expect(connection.oweRun(runOf(1, 2, 3, 4))).toBeUndefined();
+    connection.completeRun(connection.oweRun(runOf(1, 2, 3))!, 3);
+    expect(connection.oweRun(runOf(4, 5, 6))).toBeDefined();
   });
 
   test("is refused what exceeds its Receive Maximum by the rules of each packet", () => {

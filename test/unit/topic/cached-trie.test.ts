@@ -28,6 +28,14 @@ test("long lists that differ are not kept for each topic", () => {
   expect(trie.cachedCount).toBe(1);
 });
 
+test("a topic keeps its match when its only value leaves a filter of another branch", () => {
+  const trie = new CachedTrie(100, (values: number[]) => values);
+  for (const filter of ["a", "b"]) trie.add(parseTopicFilter(filter), 1);
+  expect(trie.match("a")).toEqual([1]);
+  trie.remove(parseTopicFilter("b"), 1);
+  expect(trie.match("a")).toEqual([1]);
+});
+
 test("where each of many filters has a topic of its own, not all results are kept", () => {
   const trie = new CachedTrie(100, (values: number[]) => values);
   // Too long to be remembered: the bound of topics is never met.
