@@ -42,8 +42,8 @@ const ttvs = fc.array(fields, { minLength: 1, maxLength: 60 }).map((all) => {
 });
 const structure = ["+", "+", "+"];
 
-test("what is encoded is decoded, from the open block and from its bytes", () => {
-  fc.assert(
+test("what is encoded is decoded, from the open block and from its bytes", async () => {
+  await fc.assert(
     fc.property(ttvs, (all) => {
       const block = blockOf(all, structure);
       expect(ttvsOf(block, structure)).toEqual(all);
@@ -53,8 +53,8 @@ test("what is encoded is decoded, from the open block and from its bytes", () =>
   );
 });
 
-test("bytes that are not a block are refused with a code, whatever they are", () => {
-  fc.assert(
+test("bytes that are not a block are refused with a code, whatever they are", async () => {
+  await fc.assert(
     fc.property(ttvs, fc.array(fc.tuple(fc.nat(), fc.nat(255)), { maxLength: 6 }), (all, edits) => {
       const bytes = encodeBlock(blockOf(all, structure));
       for (const [at, value] of edits) bytes[at % (bytes.length - 4)] = value;
@@ -72,12 +72,12 @@ test("bytes that are not a block are refused with a code, whatever they are", ()
   );
 });
 
-test("a summary never hides a match, and open and decoded blocks find the same ones", () => {
+test("a summary never hides a match, and open and decoded blocks find the same ones", async () => {
   const part = fc.oneof(
     fc.constant("+"),
     word.map((text) => text.replaceAll(/[/+#]/g, "_")),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(
       ttvs,
       fc.array(part, { minLength: 3, maxLength: 3 }),

@@ -20,8 +20,8 @@ const field = fc.oneof(
 
 type Field = typeof field extends fc.Arbitrary<infer T> ? T : never;
 
-test("what was written in any order of forms is read back", () => {
-  fc.assert(
+test("what was written in any order of forms is read back", async () => {
+  await fc.assert(
     fc.property(fc.array(field, { maxLength: 40 }), fc.nat(64), (fields, capacity) => {
       const reader = new ByteReader(encode(fields, capacity));
       for (const { type, value } of fields) {
@@ -35,8 +35,8 @@ test("what was written in any order of forms is read back", () => {
   );
 });
 
-test("a record cut anywhere is refused with a code, never read past its end", () => {
-  fc.assert(
+test("a record cut anywhere is refused with a code, never read past its end", async () => {
+  await fc.assert(
     fc.property(fc.array(field, { minLength: 1, maxLength: 10 }), fc.nat(), (fields, at) => {
       const bytes = encode(fields, 16);
       const cut = bytes.subarray(0, at % bytes.length);
@@ -53,8 +53,8 @@ test("a record cut anywhere is refused with a code, never read past its end", ()
   );
 });
 
-test("any bytes are read or refused with a code", () => {
-  fc.assert(
+test("any bytes are read or refused with a code", async () => {
+  await fc.assert(
     fc.property(
       fc.uint8Array({ maxLength: 60 }),
       fc.array(field, { maxLength: 10 }),
@@ -79,9 +79,9 @@ function encode(fields: readonly Field[], capacity: number): Buffer {
   return writer.finish();
 }
 
-test("many varints are read as they are one by one, and cut anywhere refused with a code", () => {
+test("many varints are read as they are one by one, and cut anywhere refused with a code", async () => {
   const numbers = fc.array(fc.oneof(fc.nat(127), fc.nat(20_000), fc.maxSafeNat()));
-  fc.assert(
+  await fc.assert(
     fc.property(numbers, fc.nat(), (values, at) => {
       const writer = new ByteWriter();
       for (const value of values) writer.varint(value);
@@ -99,9 +99,9 @@ test("many varints are read as they are one by one, and cut anywhere refused wit
   );
 });
 
-test("pieces of any length are copied whole, and nothing beside them is touched", () => {
+test("pieces of any length are copied whole, and nothing beside them is touched", async () => {
   const lengths = fc.oneof(fc.nat(20), fc.nat(400));
-  fc.assert(
+  await fc.assert(
     fc.property(lengths, fc.nat(40), fc.nat(40), (length, from, at) => {
       const bytes = Buffer.from(
         Array.from({ length: from + length + 9 }, (_, n) => (n * 7) & 0xff),

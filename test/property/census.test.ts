@@ -19,8 +19,8 @@ const packet: fc.Arbitrary<Packet> = fc.oneof(
 );
 const bytesOf = (packets: Packet[]) => Buffer.concat(packets.map((one) => encodePacket(one, 5)));
 
-test("whole acks pass PUBLISHes, each kind in its order, wherever the bytes end", () => {
-  fc.assert(
+test("whole acks pass PUBLISHes, each kind in its order, wherever the bytes end", async () => {
+  await fc.assert(
     fc.property(fc.array(packet), packet, fc.nat(), (packets, last, cut) => {
       const part = bytesOf([last]).subarray(0, cut % bytesOf([last]).length);
       const bar = packets.findIndex(({ type }) => type === "pingreq");

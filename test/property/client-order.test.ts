@@ -32,10 +32,10 @@ class Rows {
   }
 }
 
-test("sessions that come and go between looks are in order, each once", () => {
+test("sessions that come and go between looks are in order, each once", async () => {
   const name = fc.constantFrom("", "a", "a1", "a10", "a2", "b", "B", "é", "z");
   const step = fc.tuple(fc.nat(9), name, fc.option(name, { freq: 2 }));
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { minLength: 20 }), (steps) => {
       const rows = new Rows();
       for (const [row, clientId, after] of steps) {

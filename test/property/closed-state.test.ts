@@ -3,9 +3,9 @@ import { expect, test } from "vitest";
 import { packState, viewState } from "../../src/session/inspect/closed-state.ts";
 import { amount } from "../support/amount.ts";
 
-test("the packed state of a closed session says what the state said, of every shard", () => {
+test("the packed state of a closed session says what the state said, of every shard", async () => {
   const positions = fc.array(fc.tuple(fc.nat(20), fc.maxSafeNat()), { maxLength: 20 });
-  fc.assert(
+  await fc.assert(
     fc.property(positions, fc.nat(), fc.maxSafeNat(), (pairs, inFlight, dropped) => {
       const cursor = new Map(pairs);
       const view = viewState(packState({ cursor, inFlight, dropped }));

@@ -43,10 +43,10 @@ const step = fc.oneof(
   },
 );
 
-test("of a store's times none is below one given before, by whichever shard, and each shard's grow", () => {
+test("of a store's times none is below one given before, by whichever shard, and each shard's grow", async () => {
   const say = (): void => undefined;
   const quiet = { debug: say, info: say, warn: say, error: say };
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
       let [wallUs, elapsedMs] = [1_767_225_600_000_000, 0];
       const run = (ms: number): void => {

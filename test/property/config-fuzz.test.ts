@@ -80,9 +80,9 @@ function read(sources: ConfigSources): Config | string {
 
 const file = (text: string) => ({ name: "f.yaml", bytes: Buffer.from(text) });
 
-test("nested options of databases in a file are taken as a whole, or refused by their place", () => {
+test("nested options of databases in a file are taken as a whole, or refused by their place", async () => {
   let taken = 0;
-  fc.assert(
+  await fc.assert(
     fc.property(databases, (each) => {
       const found = read({ file: file(JSON.stringify({ databases: each }, null, 1)) });
       if (typeof found === "string") {
@@ -102,13 +102,13 @@ test("nested options of databases in a file are taken as a whole, or refused by 
   expect(taken).toBeGreaterThan(5);
 });
 
-test("the same from flags and from the environment", () => {
+test("the same from flags and from the environment", async () => {
   const path = fc.constantFrom(
     ...["layout", "shards", "topics", "retention.age", "retention.size", "layoutOptions.patterns"],
     ...["layoutOptions.rootThresholds", "layoutOptions.streamsMax", "layoutOptions", "x", "", "."],
   );
   const given = fc.oneof(counts, sizes, times, texts, fc.string()).map(String);
-  fc.assert(
+  await fc.assert(
     fc.property(names, path, given, (name, key, text) => {
       const bySet = read({ set: [`databases.${name}.${key}=${text}`] });
       const variable = `FLAGSTONE__DATABASES__${name}__${key.replaceAll(".", "__")}`.toUpperCase();

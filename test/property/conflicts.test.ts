@@ -27,8 +27,8 @@ const overlap = (one: WriteRecord, other: ReadRecord): boolean =>
   other.fromUs <= one.toUs &&
   covered(one.target).some((name) => covered(other.target).includes(name));
 
-test("no transaction passes that a later write overtook, and none fails inside the window for less", () => {
-  fc.assert(
+test("no transaction passes that a later write overtook, and none fails inside the window for less", async () => {
+  await fc.assert(
     fc.property(
       fc.array(write, { maxLength: 40 }),
       fc.array(read, { minLength: 1, maxLength: 4 }),

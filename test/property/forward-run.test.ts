@@ -37,9 +37,9 @@ const runs = fc.record({
   subscriptionIds: fc.array(fc.integer({ min: 1, max: 0xfffffff }), { maxLength: 2 }),
 });
 
-test("the frames of a run go out as each would by itself, in any form", () => {
+test("the frames of a run go out as each would by itself, in any form", async () => {
   const forward = new RunForward();
-  fc.assert(
+  await fc.assert(
     fc.property(runs, ({ messages, from, qosMin, expires, to, manner, subscriptionIds }) => {
       const qos = Math.max(qosMin, manner.qos) as Qos;
       const isExpiring = expires && from === 5;

@@ -112,10 +112,10 @@ class Model {
   }
 }
 
-test("whole writes store the table; cut ones lose no message, and have none sent anew", () => {
+test("whole writes store the table; cut ones lose no message, and have none sent anew", async () => {
   const verb = fc.constantFrom("send", "send", "release", "finish", "write", "write", "resume");
   const steps = fc.array(fc.tuple(verb, fc.nat(999)), { minLength: 40, maxLength: 80 });
-  fc.assert(
+  await fc.assert(
     fc.property(steps, (all) => {
       const model = new Model();
       for (const [name, choice] of all) model[name](choice);

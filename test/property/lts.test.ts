@@ -34,8 +34,8 @@ const settings: fc.Arbitrary<LtsSettings> = fc
     dollarThresholds: [below, first] as const,
   }));
 
-test("a topic never changes its stream within a generation, and its words give it back", () => {
-  fc.assert(
+test("a topic never changes its stream within a generation, and its words give it back", async () => {
+  await fc.assert(
     fc.property(settings, topics, topics, (chosen, early, late) => {
       const lts = createLts(chosen);
       const places = new Map<string, number>();
@@ -52,8 +52,8 @@ test("a topic never changes its stream within a generation, and its words give i
   );
 });
 
-test("a plan leaves out no topic that the filter matches and lets no other one pass", () => {
-  fc.assert(
+test("a plan leaves out no topic that the filter matches and lets no other one pass", async () => {
+  await fc.assert(
     fc.property(settings, topics, filter, (chosen, names, wanted) => {
       const lts = createLts(chosen);
       for (const name of names) lts.place(name, []);
@@ -69,8 +69,8 @@ test("a plan leaves out no topic that the filter matches and lets no other one p
   );
 });
 
-test("replicas that apply the records place every topic as the leader did", () => {
-  fc.assert(
+test("replicas that apply the records place every topic as the leader did", async () => {
+  await fc.assert(
     fc.property(settings, topics, (chosen, names) => {
       const leader = createLts(chosen);
       const replica = loadLts(chosen, leader.records());
@@ -89,9 +89,9 @@ test("replicas that apply the records place every topic as the leader did", () =
   );
 });
 
-test("entries refused in between leave the trie as if they had never come", () => {
+test("entries refused in between leave the trie as if they had never come", async () => {
   const step = fc.record({ names: fc.array(topic, { maxLength: 5 }), refused: fc.boolean() });
-  fc.assert(
+  await fc.assert(
     fc.property(settings, fc.array(step, { maxLength: 30 }), (chosen, steps) => {
       const lts = createLts(chosen);
       const clean = createLts(chosen);
@@ -112,8 +112,8 @@ test("entries refused in between leave the trie as if they had never come", () =
   );
 });
 
-test("an inherited trie takes every topic, within the same limits", () => {
-  fc.assert(
+test("an inherited trie takes every topic, within the same limits", async () => {
+  await fc.assert(
     fc.property(settings, topics, topics, (chosen, early, late) => {
       const first = createLts(chosen);
       for (const name of early) first.place(name, []);

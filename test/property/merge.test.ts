@@ -24,8 +24,8 @@ function faultOf(merge: Merge<Item>, model: readonly Item[]): string | undefined
   return model.includes(first) && first.timeUs === firstUs ? undefined : "another one is first";
 }
 
-test("the first of a merge is the earliest, and the second the earliest of all others", () => {
-  fc.assert(
+test("the first of a merge is the earliest, and the second the earliest of all others", async () => {
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
       const merge = new Merge<Item>();
       let model: Item[] = [];

@@ -33,8 +33,8 @@ const contexts = {
 const versions = fc.constantFrom<MqttVersion>(4, 5);
 
 describe("packets", () => {
-  test("decoding gives back what was encoded", () => {
-    fc.assert(
+  test("decoding gives back what was encoded", async () => {
+    await fc.assert(
       fc.property(anyPacket, ({ packet, version, sender }) => {
         const bytes = encodePacket(packet, version);
         expect(decodeOne(bytes, contexts[sender][version])).toEqual(packet);
@@ -43,8 +43,8 @@ describe("packets", () => {
     );
   });
 
-  test("mqtt-packet reads what we write as the same packet", () => {
-    fc.assert(
+  test("mqtt-packet reads what we write as the same packet", async () => {
+    await fc.assert(
       fc.property(anyPacket, ({ packet, version }) => {
         const parser = mqttPacket.parser({ protocolVersion: version });
         const seen: mqttPacket.Packet[] = [];
@@ -60,8 +60,8 @@ describe("packets", () => {
     );
   });
 
-  test("we read what mqtt-packet writes as the same packet", () => {
-    fc.assert(
+  test("we read what mqtt-packet writes as the same packet", async () => {
+    await fc.assert(
       fc.property(anyPacket, ({ packet, version, sender }) => {
         fc.pre(theyCanWrite(packet));
         const bytes = mqttPacket.generate(toTheirs(packet, version), { protocolVersion: version });
@@ -72,8 +72,8 @@ describe("packets", () => {
     );
   });
 
-  test("cut anywhere, a packet is a coded error with a reason, read within its bytes", () => {
-    fc.assert(
+  test("cut anywhere, a packet is a coded error with a reason, read within its bytes", async () => {
+    await fc.assert(
       fc.property(anyPacket, ({ packet, version, sender }) => {
         const bytes = encodePacket(packet, version);
         const headerBytes = bytes.findIndex((byte, at) => at > 0 && byte < 0x80) + 1;
@@ -98,8 +98,8 @@ describe("packets", () => {
     );
   });
 
-  test("random bytes are packets or coded errors", () => {
-    fc.assert(
+  test("random bytes are packets or coded errors", async () => {
+    await fc.assert(
       fc.property(
         fc.uint8Array({ minLength: 1, maxLength: 40 }),
         versions,
@@ -117,8 +117,8 @@ describe("packets", () => {
     );
   });
 
-  test("any chunking gives the same frames", () => {
-    fc.assert(
+  test("any chunking gives the same frames", async () => {
+    await fc.assert(
       fc.property(
         fc.array(anyPacket, { minLength: 1, maxLength: 6 }),
         fc.array(fc.integer({ min: 1, max: 40 }), { minLength: 1, maxLength: 20 }),
@@ -152,9 +152,9 @@ describe("PUBLISH frames", () => {
     version,
   }));
 
-  test("the hot way and the plain way read the same, also of garbled bytes", () => {
+  test("the hot way and the plain way read the same, also of garbled bytes", async () => {
     const garble = fc.option(fc.tuple(fc.nat(), fc.integer({ min: 0, max: 255 })));
-    fc.assert(
+    await fc.assert(
       fc.property(published, garble, ({ packet, version }, change) => {
         const bytes = encodePacket(packet, version);
         const bodyStart = bytes.findIndex((byte, at) => at > 0 && byte < 0x80) + 1;
@@ -190,8 +190,8 @@ describe("PUBLISH frames", () => {
     ),
   });
 
-  test("a stored frame, forwarded, is the packet that was published, for this receiver", () => {
-    fc.assert(
+  test("a stored frame, forwarded, is the packet that was published, for this receiver", async () => {
+    await fc.assert(
       fc.property(published, forwarded, ({ packet, version }, options: ForwardOptions) => {
         const bytes = encodePacket(packet, version);
         const bodyStart = bytes.findIndex((byte, at) => at > 0 && byte < 0x80) + 1;

@@ -8,9 +8,9 @@ import { Conversation, connect4, connect5, publishing, pubrel } from "../unit/mq
 import { anyPacket } from "./mqtt-arbitraries.ts";
 
 describe("the server connection", () => {
-  test("the same bytes give the same events and answers, whatever the chunking", () => {
+  test("the same bytes give the same events and answers, whatever the chunking", async () => {
     const garbled = fc.option(fc.tuple(fc.nat(), fc.integer({ min: 0, max: 255 })));
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.array(anyPacket, { maxLength: 6 }),
         fc.array(fc.integer({ min: 1, max: 30 }), { minLength: 1, maxLength: 10 }),
@@ -45,12 +45,12 @@ describe("the server connection", () => {
     );
   });
 
-  test("acks leave in order of arrival for every order of completion", () => {
+  test("acks leave in order of arrival for every order of completion", async () => {
     const arrivals = fc.array(fc.constantFrom<0 | 1 | 2 | 3>(0, 1, 2, 3), {
       minLength: 1,
       maxLength: 60,
     });
-    fc.assert(
+    await fc.assert(
       fc.property(arrivals, fc.iterator(fc.nat(), { minLength: Infinity }), (kinds, picks) => {
         const talk = new Conversation().say(connect5);
         talk.heardHex();

@@ -9,9 +9,9 @@ import { amount } from "../support/amount.ts";
 const unit = fc.constantFrom("a", "\u0161", "\0", "\xff", "\u0100", "\ud800", "😀");
 const text = fc.tuple(fc.string({ unit, maxLength: 3 }), fc.constantFrom(1, 1, 50, 900));
 
-test("each row has the text that it got last, whatever its units and its neighbours", () => {
+test("each row has the text that it got last, whatever its units and its neighbours", async () => {
   const steps = fc.array(fc.tuple(fc.constantFrom(0, 1, 511, 512, 9000), text), { minLength: 30 });
-  fc.assert(
+  await fc.assert(
     fc.property(steps, (all) => {
       const column = new TextColumn();
       const model = new Map<number, string>();

@@ -31,9 +31,9 @@ const anySites = (min: number, zones: readonly string[]) =>
 const anyShard = fc.integer({ min: 1, max: 100_000 });
 const anyReplicas = fc.constantFrom(1, 3, 5);
 
-test("a shard stands on as many sites as it needs, in as many zones as there are", () => {
+test("a shard stands on as many sites as it needs, in as many zones as there are", async () => {
   const sites = anySites(1, ["a", "b", "c", "d"]);
-  fc.assert(
+  await fc.assert(
     fc.property(sites, anyShard, anyReplicas, (all, shard, replicas) => {
       const nodes = placementOf(shard, all, replicas);
       const count = Math.min(replicas, all.length);
@@ -46,10 +46,10 @@ test("a shard stands on as many sites as it needs, in as many zones as there are
   );
 });
 
-test("a site that comes or goes moves one replica of a shard at most", () => {
+test("a site that comes or goes moves one replica of a shard at most", async () => {
   for (const zones of [[""], ["a", "b", "c"]]) {
     const sites = anySites(2, zones);
-    fc.assert(
+    await fc.assert(
       fc.property(sites, anyShard, anyReplicas, (all, shard, replicas) => {
         const fewer = placementOf(shard, all.slice(1), replicas);
         const more = placementOf(shard, all, replicas);
@@ -74,8 +74,8 @@ test("shards are spread over the sites", () => {
 const anyNodes = (min: number) =>
   fc.uniqueArray(fc.integer({ min: 1, max: 8 }), { minLength: min, maxLength: 5 });
 
-test("steps lead to the placement, one change at a time, and always leave a majority", () => {
-  fc.assert(
+test("steps lead to the placement, one change at a time, and always leave a majority", async () => {
+  await fc.assert(
     fc.property(
       anyNodes(1),
       anyNodes(1),
@@ -120,10 +120,10 @@ test("steps lead to the placement, one change at a time, and always leave a majo
   );
 });
 
-test("leaders are even after as many hand-overs as it takes, and gone from a node that drains", () => {
+test("leaders are even after as many hand-overs as it takes, and gone from a node that drains", async () => {
   const anyLeaders = fc.array(fc.constantFrom(1, 2, 3), { minLength: 1, maxLength: 30 });
   const all = new Set([1, 2, 3]);
-  fc.assert(
+  await fc.assert(
     fc.property(anyLeaders, fc.constantFrom(0, 1, 2, 3), (leaders: number[], drained) => {
       const wanted = [1, 2, 3].filter((node) => node !== drained);
       const now = [...leaders];

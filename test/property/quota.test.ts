@@ -13,8 +13,8 @@ const used = fc.nat(2 * quotaBytes);
 const next = (state: QuotaState, usedBytes: number): QuotaState =>
   nextQuotaState(state, usedBytes, quotaBytes);
 
-test("the state follows from what is used, but for the two stretches of hysteresis", () => {
-  fc.assert(
+test("the state follows from what is used, but for the two stretches of hysteresis", async () => {
+  await fc.assert(
     fc.property(states, used, (before, usedBytes) => {
       const after = next(before, usedBytes);
       const share = usedBytes / quotaBytes;
@@ -30,8 +30,8 @@ test("the state follows from what is used, but for the two stretches of hysteres
   );
 });
 
-test("more used never means a lower state", () => {
-  fc.assert(
+test("more used never means a lower state", async () => {
+  await fc.assert(
     fc.property(states, used, used, (before, one, other) => {
       const [less, more] = [Math.min(one, other), Math.max(one, other)];
       expect(rank[next(before, less)]).toBeLessThanOrEqual(rank[next(before, more)]);
@@ -40,8 +40,8 @@ test("more used never means a lower state", () => {
   );
 });
 
-test("who was let in is refused again only after a sixteenth of the quota has come in", () => {
-  fc.assert(
+test("who was let in is refused again only after a sixteenth of the quota has come in", async () => {
+  await fc.assert(
     fc.property(fc.array(used, { maxLength: 80 }), (walk) => {
       let state: QuotaState = "open";
       const leftAt: Partial<Record<QuotaState, number>> = {};
@@ -66,8 +66,8 @@ const step = fc.record({
   bytes: fc.nat(20 * mib),
 });
 
-test("a group refuses exactly while it is full, and counts each time that it became so", () => {
-  fc.assert(
+test("a group refuses exactly while it is full, and counts each time that it became so", async () => {
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
       const log = { sizeBytes: 0, pendingBytes: 0, full: false, failure: undefined };
       const quota = 64 * mib;

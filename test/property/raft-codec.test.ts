@@ -121,14 +121,14 @@ function attempt<T>(decode: (bytes: Uint8Array) => T, bytes: Uint8Array): T | un
   }
 }
 
-test("every message and entry comes back as it was", () => {
-  fc.assert(
+test("every message and entry comes back as it was", async () => {
+  await fc.assert(
     fc.property(message, (one) => {
       expect(decodeMessage(encodeMessage(one))).toEqual(one);
     }),
     { numRuns: amount(400, 2000) },
   );
-  fc.assert(
+  await fc.assert(
     fc.property(entry, (one) => {
       expect(decodeEntry(encodeEntry(one))).toEqual(one);
     }),
@@ -136,8 +136,8 @@ test("every message and entry comes back as it was", () => {
   );
 });
 
-test("a message cut or with one bit flipped anywhere is refused, never misread", () => {
-  fc.assert(
+test("a message cut or with one bit flipped anywhere is refused, never misread", async () => {
+  await fc.assert(
     fc.property(message, fc.nat(7), (one, bit) => {
       const bytes = encodeMessage(one);
       for (let at = 0; at < bytes.length; at++) {
@@ -151,8 +151,8 @@ test("a message cut or with one bit flipped anywhere is refused, never misread",
   );
 });
 
-test("an entry cut or with one bit flipped anywhere is refused, never misread", () => {
-  fc.assert(
+test("an entry cut or with one bit flipped anywhere is refused, never misread", async () => {
+  await fc.assert(
     fc.property(entry, fc.nat(7), (one, bit) => {
       const bytes = encodeEntry(one);
       for (let at = 0; at < bytes.length; at++) {
@@ -166,8 +166,8 @@ test("an entry cut or with one bit flipped anywhere is refused, never misread", 
   );
 });
 
-test("noise is refused with a code", () => {
-  fc.assert(
+test("noise is refused with a code", async () => {
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 120 }), (bytes) => {
       attempt(decodeMessage, bytes);
       attempt(decodeEntry, bytes);

@@ -110,7 +110,7 @@ test("kept and shared pages are what a reading of the rows would give when asked
   await fc.assert(property, { numRuns: amount(300, 10_000) });
 });
 
-test("a row ends the revision of each filter that matches, however deep and many", () => {
+test("a row ends the revision of each filter that matches, however deep and many", async () => {
   const cut = fc.record({ pluses: fc.nat(2 ** 16), levels: fc.nat(16), isOpen: fc.boolean() });
   const cuts = fc.array(cut, { maxLength: 80, size: "max" });
   const property = fc.property(path(word, 16), cuts, (words, all) => {
@@ -126,7 +126,7 @@ test("a row ends the revision of each filter that matches, however deep and many
     shard.write(`retained/${words.join("/")}`, "m");
     expect(filters.filter((filter) => before.has(revisions.of(filter)))).toEqual([]);
   });
-  fc.assert(property, { numRuns: amount(500, 20_000) });
+  await fc.assert(property, { numRuns: amount(500, 20_000) });
 });
 
 test("a row that its filter does not match costs a page no second reading", async () => {

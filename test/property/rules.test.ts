@@ -13,7 +13,7 @@ const rule: fc.Arbitrary<Rule> = fc.record({
   filter,
 });
 
-test("a client may what some rule allows and none denies, as if each were asked in turn", () => {
+test("a client may what some rule allows and none denies, as if each were asked in turn", async () => {
   const lists = fc.array(fc.array(rule, { maxLength: 12 }), { maxLength: 3 });
   const property = fc.property(lists, fc.array(topic), (all, topics) => {
     const rules = new ClientRules({ c: "c", u: undefined }, all, []);
@@ -30,7 +30,7 @@ test("a client may what some rule allows and none denies, as if each were asked 
       }
     }
   });
-  fc.assert(property, { numRuns: amount(100, 500, 10_000) });
+  await fc.assert(property, { numRuns: amount(100, 500, 10_000) });
 });
 
 const levels = (...words: string[]) =>
@@ -60,7 +60,7 @@ function filledIn(text: string, isDenial: boolean, values: Record<string, string
   });
 }
 
-test("patterns that all share say to a client what they would with its names written in", () => {
+test("patterns that all share say to a client what they would with its names written in", async () => {
   const question = fc.oneof(
     fc.tuple(
       fc.constantFrom("publish", "receive"),
@@ -87,5 +87,5 @@ test("patterns that all share say to a client what they would with its names wri
       expect(rules.authorize(action, who, topic)).toBe(may);
     }
   });
-  fc.assert(property, { numRuns: amount(200, 500, 10_000) });
+  await fc.assert(property, { numRuns: amount(200, 500, 10_000) });
 });

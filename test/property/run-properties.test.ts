@@ -51,9 +51,9 @@ function expiryOffsetOf(bytes: Buffer, bodyStart: number, end: number): number |
   }
 }
 
-test("a frame is in a run if its properties are sound, and no alias is among them", () => {
+test("a frame is in a run if its properties are sound, and no alias is among them", async () => {
   const outcomes = new Set<number | undefined>();
-  fc.assert(
+  await fc.assert(
     fc.property(frames, ({ head, body }) => {
       // So would what follows the frame.
       const bytes = Buffer.concat([head, body, Buffer.from("2600016b000176", "hex")]);

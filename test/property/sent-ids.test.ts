@@ -25,8 +25,8 @@ const step: fc.Arbitrary<Step> = fc.oneof(
   { weight: 1, arbitrary: fc.record({ kind: fc.constant("lost"), happens: fc.boolean() }) },
 ) as fc.Arbitrary<Step>;
 
-test("whatever an owner may have sent is in doubt for the next, and its ids are not given anew", () => {
-  fc.assert(
+test("whatever an owner may have sent is in doubt for the next, and its ids are not given anew", async () => {
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 80 }), (steps) => {
       let leaderUs = 100_000;
       let lagUs = 0;

@@ -13,7 +13,7 @@ const stretch = fc.record({
   ends: fc.constantFrom(0, 0, 1, -1, undefined),
 });
 
-test("a SerialMap is a Map", () => {
+test("a SerialMap is a Map", async () => {
   const first = fc.constantFrom(0, 65_200, 65_534);
   const property = fc.property(first, fc.array(stretch), (firstKey, stretches) => {
     const [map, model] = [new SerialMap<number>(), new Map<number, number>()];
@@ -33,7 +33,7 @@ test("a SerialMap is a Map", () => {
       expect(view(map)).toEqual(view(model));
     }
   });
-  fc.assert(property);
+  await fc.assert(property);
 });
 
 test("an iteration does not meet what is deleted ahead of it", () => {

@@ -13,7 +13,7 @@ const steps = fc.array(
   }),
 );
 
-test("a SlimMap is a Map", () => {
+test("a SlimMap is a Map", async () => {
   const view = (map: Omit<SlimMap<unknown, number>, "set">) => ({
     size: map.size,
     order: [[...map.keys()], [...map.values()], [...map.entries()]],
@@ -27,10 +27,10 @@ test("a SlimMap is a Map", () => {
       expect(view(slim)).toEqual(view(model));
     }
   });
-  fc.assert(property);
+  await fc.assert(property);
 });
 
-test("a SlimSet is a Set", () => {
+test("a SlimSet is a Set", async () => {
   const view = (set: Pick<SlimSet<unknown>, "size" | "has" | "values">) => ({
     size: set.size,
     order: [...set.values()],
@@ -46,7 +46,7 @@ test("a SlimSet is a Set", () => {
       expect(view(slim)).toEqual(view(model));
     }
   });
-  fc.assert(property);
+  await fc.assert(property);
 });
 
 test("tables that thousands pass through keep their entries and their order", () => {

@@ -10,8 +10,8 @@ const step = fc.oneof(
   { weight: 1, arbitrary: fc.record({ kind: fc.constant("snapshot" as const), key: keyBytes }) },
 );
 
-test("a sorted map agrees with a plain one, and snapshots never change", () => {
-  fc.assert(
+test("a sorted map agrees with a plain one, and snapshots never change", async () => {
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 400 }), (steps) => {
       const map = new SortedMap();
       const plain = new Map<string, string>();

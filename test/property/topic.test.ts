@@ -25,11 +25,11 @@ const extend = (words: string[]): void => {
 };
 extend([]);
 
-test("a trie that remembers answers as one that does not, whatever is added and removed", () => {
+test("a trie that remembers answers as one that does not, whatever is added and removed", async () => {
   const steps = fc.array(fc.tuple(fc.nat(5), fc.nat(2), fc.boolean()), { minLength: 20 });
   const filters = fc.array(filter, { minLength: 6, maxLength: 6 });
   const topics = fc.array(topic, { minLength: 8, maxLength: 16 });
-  fc.assert(
+  await fc.assert(
     fc.property(filters, topics, steps, fc.constantFrom(1, 1000), (f, t, changes, topicsMax) => {
       const plain = new FilterTrie<number>();
       const cached = new CachedTrie(topicsMax, (values: number[]) => values);
@@ -53,7 +53,7 @@ test("a trie that remembers answers as one that does not, whatever is added and 
   );
 });
 
-test("topics that come once are answered as without outlines, among filters that overlap", () => {
+test("topics that come once are answered as without outlines, among filters that overlap", async () => {
   const path = (...words: string[]) =>
     fc.array(fc.constantFrom(...words), { minLength: 1, maxLength: 4 }).map((all) => all.join("/"));
   const overlapping = fc
@@ -62,7 +62,7 @@ test("topics that come once are answered as without outlines, among filters that
   const filters = fc.uniqueArray(overlapping, { minLength: 30, selector: ({ text }) => text });
   const names = fc.array(path("a", "a", "a", "b", "$S", "?"), { minLength: 10 });
   const steps = fc.array(fc.tuple(fc.nat(29), fc.boolean(), names), { minLength: 20 });
-  fc.assert(
+  await fc.assert(
     fc.property(filters, steps, fc.boolean(), (f, changes, isPacked) => {
       const plain = new FilterTrie<number>();
       const trie = isPacked ? new PackedTrie() : new FilterTrie<number>();
@@ -82,10 +82,10 @@ test("topics that come once are answered as without outlines, among filters that
   );
 });
 
-test("a packed trie answers as one of objects, and is one node again when it is emptied", () => {
+test("a packed trie answers as one of objects, and is one node again when it is emptied", async () => {
   const steps = fc.array(fc.tuple(fc.nat(7), fc.boolean()), { minLength: 20 });
   const filters = fc.uniqueArray(filter, { minLength: 8, selector: ({ text }) => text });
-  fc.assert(
+  await fc.assert(
     fc.property(filters, fc.array(topic, { minLength: 8 }), steps, (f, t, changes) => {
       const [plain, packed] = [new FilterTrie<number>(), new PackedTrie()];
       const names = [...t, ...f.flatMap(({ text }) => [text, text.replace(/[+#]/g, "a")])];
@@ -106,8 +106,8 @@ test("a packed trie answers as one of objects, and is one node again when it is 
   );
 });
 
-test("the trie visits exactly what matching filter by filter finds", () => {
-  fc.assert(
+test("the trie visits exactly what matching filter by filter finds", async () => {
+  await fc.assert(
     fc.property(fc.array(filter, { maxLength: 20 }), fc.array(topic, { maxLength: 10 }), (f, t) => {
       const trie = new FilterTrie<string>();
       const filters = new Map(f.map((each) => [each.text, each]));
@@ -124,8 +124,8 @@ test("the trie visits exactly what matching filter by filter finds", () => {
   );
 });
 
-test("the text of a filter, shared or not, matches what the parsed filter matches", () => {
-  fc.assert(
+test("the text of a filter, shared or not, matches what the parsed filter matches", async () => {
+  await fc.assert(
     fc.property(filter, fc.constantFrom("", "$share/g/", "$share/a/"), (each, share) => {
       const wanted = allTopics.filter((words) => matches(each, words));
       const found = allTopics.filter((words) => filterTextMatches(`${share}${each.text}`, words));
@@ -135,9 +135,9 @@ test("the text of a filter, shared or not, matches what the parsed filter matche
   );
 });
 
-test("adding and removing in any order leaves a trie as if only the rest had been added", () => {
+test("adding and removing in any order leaves a trie as if only the rest had been added", async () => {
   const step = fc.record({ filter, value: fc.nat(2), add: fc.boolean() });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
       const trie = new FilterTrie<number>();
       const held = new Map<string, { filter: TopicFilter; value: number }>();
@@ -162,8 +162,8 @@ test("adding and removing in any order leaves a trie as if only the rest had bee
   );
 });
 
-test("a filter covers another exactly when no topic of the other escapes it", () => {
-  fc.assert(
+test("a filter covers another exactly when no topic of the other escapes it", async () => {
+  await fc.assert(
     fc.property(filter, filter, (outer, inner) => {
       const escapes = allTopics.some((words) => matches(inner, words) && !matches(outer, words));
       expect(covers(outer, inner)).toBe(!escapes);
@@ -172,8 +172,8 @@ test("a filter covers another exactly when no topic of the other escapes it", ()
   );
 });
 
-test("two filters intersect exactly when some topic is matched by both", () => {
-  fc.assert(
+test("two filters intersect exactly when some topic is matched by both", async () => {
+  await fc.assert(
     fc.property(filter, filter, (one, other) => {
       const both = allTopics.some((words) => matches(one, words) && matches(other, words));
       expect(intersects(one, other)).toBe(both);
@@ -183,8 +183,8 @@ test("two filters intersect exactly when some topic is matched by both", () => {
   );
 });
 
-test("the topic index finds exactly what matching topic by topic finds", () => {
-  fc.assert(
+test("the topic index finds exactly what matching topic by topic finds", async () => {
+  await fc.assert(
     fc.property(
       fc.uniqueArray(topic, { maxLength: 40 }),
       fc.array(topic, { maxLength: 10 }),

@@ -16,23 +16,23 @@ const whole = fc.oneof(
     .map(([amount, factor]) => amount * factor),
 );
 
-test("a duration survives format and parse", () => {
-  fc.assert(
+test("a duration survives format and parse", async () => {
+  await fc.assert(
     fc.property(whole, (ms) => {
       expect(parseDuration(formatDuration(ms))).toBe(ms);
     }),
   );
 });
 
-test("a size survives format and parse", () => {
-  fc.assert(
+test("a size survives format and parse", async () => {
+  await fc.assert(
     fc.property(whole, (bytes) => {
       expect(parseSize(formatSize(bytes))).toBe(bytes);
     }),
   );
 });
 
-test("parsing any text gives a whole number >= 0 or undefined", () => {
+test("parsing any text gives a whole number >= 0 or undefined", async () => {
   const units = fc.constantFrom(
     "d",
     "h",
@@ -54,7 +54,7 @@ test("parsing any text gives a whole number >= 0 or undefined", () => {
       .array(fc.tuple(fc.oneof(fc.nat(), fc.double()), units))
       .map((parts) => parts.flat().join("")),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(texts, (text) => {
       for (const parse of [parseDuration, parseSize, parseCount]) {
         const value = parse(text);

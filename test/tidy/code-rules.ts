@@ -218,7 +218,7 @@ const restWords = new Set(["skip", "only", "todo", "skipIf", "runIf", "fails"]);
 const crossedOut = new Set(["xit", "xtest", "xdescribe", "fit", "fdescribe"]);
 const contextWords = new Set(["context", "ctx", "t", "task"]);
 
-/** Every test that is written runs: no skip, only, todo in any spelling. */
+/** Every test that is written counts: no skip, only, todo in any spelling; no loose property. */
 export function skippedRule(tree: FileTree): Fault[] {
   const faults: Fault[] = [];
   for (const path of codeIn(tree, "test")) {
@@ -226,7 +226,7 @@ export function skippedRule(tree: FileTree): Fault[] {
     tokens.forEach((token, index) => {
       const said = restingAt(tokens, index);
       if (said === undefined) return;
-      const message = `${said} keeps a test from running`;
+      const message = `${said} keeps a test from counting`;
       faults.push({ rule: "skipped", path, line: token.line, message });
     });
   }
@@ -238,6 +238,9 @@ function restingAt(tokens: readonly Token[], index: number): string | undefined 
   const next = tokens[index + 1];
   if (token.kind !== "name") return undefined;
   if (crossedOut.has(token.text) && isMark(next, "(")) return token.text;
+  // Its promise fails no test by itself: the run fails later, and names none.
+  const isProperty = token.text === "fc" && tokens[index + 2]?.text === "assert";
+  if (isProperty && tokens[index - 1]?.text !== "await") return "fc.assert without await";
   if (!restWords.has(token.text)) return undefined;
   const value = tokens[index + 2];
   if (isMark(next, ":") && value?.text === "true" && token.text !== "fails") return token.text;

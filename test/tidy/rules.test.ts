@@ -177,6 +177,7 @@ const planted: Record<RuleName, Record<string, Record<string, string | null>>> =
     "test.fails": { "test/unit/a.test.ts": 'test.fails("a", () => {});\n' },
     "an option": { "test/unit/a.test.ts": 'test("a", { skip: true }, () => {});\n' },
     "the context": { "test/unit/a.test.ts": 'test("a", (ctx) => ctx.skip());\n' },
+    "a property that is not awaited": { "test/unit/a.test.ts": "fc.assert(property);\n" },
     "the old spelling": { "test/unit/a.test.ts": 'xit("a", () => {});\n' },
   },
   markers: {

@@ -29,7 +29,7 @@ test("a packet is the bytes of docs/formats/aedes.md", () => {
   expect(decodePacket("k", bytes)).toEqual(packet);
 });
 
-test("any properties come back as they were", () => {
+test("any properties come back as they were", async () => {
   const value = fc.letrec((tie) => ({
     node: fc.oneof(
       fc.string(),
@@ -47,7 +47,7 @@ test("any properties come back as they were", () => {
       ),
     ),
   })).node;
-  fc.assert(
+  await fc.assert(
     fc.property(value, (each) => {
       const packet = { topic: "t", properties: { each } };
       expect(decodePacket("k", encodePacket(packet))).toEqual(packet);

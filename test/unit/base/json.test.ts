@@ -2,8 +2,8 @@ import * as fc from "fast-check";
 import { expect, test } from "vitest";
 import { parseJson } from "../../../src/base/index.ts";
 
-test("what is not too deep is what JSON.parse says", () => {
-  fc.assert(
+test("what is not too deep is what JSON.parse says", async () => {
+  await fc.assert(
     fc.property(fc.json({ maxDepth: 10 }), (text) => {
       expect(parseJson(text)).toEqual(JSON.parse(text));
     }),

@@ -429,10 +429,10 @@ test("those who shrink into a full class do not take a small total beyond its le
   expect(total.sizeBytes).toBe(Math.ceil((0.75 * totalBytes + reserveBytesMin) / 1e6) * 1e6);
 });
 
-test("however holders change their classes, each has all its room again when they have gone", () => {
+test("however holders change their classes, each has all its room again when they have gone", async () => {
   const sizesBytes = [20_000, 60_000, 200_000, 500_000, 1_200_000];
   const step = fc.tuple(fc.nat(60), fc.constantFrom(...sizesBytes), fc.nat(4));
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { minLength: 100, maxLength: 400 }), (steps) => {
       const { total, holder } = plot();
       const holders = Array.from({ length: 61 }, () => holder());

@@ -137,11 +137,11 @@ describe("a run over many known topics", () => {
     expect(guess.mock.calls.map(([, , count]) => count)).toEqual([16]);
   });
 
-  test("is the run of a reader that knows none, whatever follows it", () => {
+  test("is the run of a reader that knows none, whatever follows it", async () => {
     const topic = fc.constantFrom("plant/1", "plant/22", "plant/333", "new/1", "néw/2");
     const { take } = readerOf(texts);
     const topics = fc.array(topic, { minLength: 1, maxLength: 150, size: "max" });
-    fc.assert(
+    await fc.assert(
       fc.property(topics, fc.nat(), fc.nat(255), fc.nat(), (sent, place, byte, cut) => {
         const [first, rest] = [framesOf(["plant/0"]), framesOf(sent)];
         rest[place % rest.length] = byte;

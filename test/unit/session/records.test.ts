@@ -231,7 +231,7 @@ describe("records", () => {
     expect(found.size).toBe(Object.keys(examples).length);
   });
 
-  test("any subscription comes back", () => {
+  test("any subscription comes back", async () => {
     const positions = fc
       .uniqueArray(fc.nat(), { maxLength: 5 })
       .map((shards) => new Map(shards.map((shard, n) => [shard, n * 1_767_225_600_000_000])));
@@ -246,7 +246,7 @@ describe("records", () => {
       }),
       start: positions.filter((map) => [...map.values()].every(Number.isSafeInteger)),
     });
-    fc.assert(
+    await fc.assert(
       fc.property(any, (record) => {
         expect(records.decodeSubscription(records.encodeSubscription(record))).toEqual(record);
       }),

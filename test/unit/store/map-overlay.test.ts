@@ -4,7 +4,7 @@ import { Overlay } from "../../../src/store/map/overlay.ts";
 
 const value = Buffer.from([1]);
 
-test("a prefix is found exactly while a row has it, whenever it is first asked for", () => {
+test("a prefix is found exactly while a row has it, whenever it is first asked for", async () => {
   const text = fc.string({ unit: fc.constantFrom("a", "b", "/"), maxLength: 5 });
   const step = fc.record({ what: fc.constantFrom("put", "delete", "ask"), key: text });
   const play = fc.property(fc.array(step, { size: "large" }), (steps) => {
@@ -20,7 +20,7 @@ test("a prefix is found exactly while a row has it, whenever it is first asked f
       else keys.delete(key);
     }
   });
-  fc.assert(play);
+  await fc.assert(play);
 });
 
 test("sessions that are listed one after the other do not go through each other's rows", () => {

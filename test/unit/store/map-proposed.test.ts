@@ -3,7 +3,7 @@ import { expect, test } from "vitest";
 import { ProposedRows } from "../../../src/store/map/proposed-rows.ts";
 import type { Row } from "../../../src/store/map/value.ts";
 
-test("a key has its newest version that is not applied, whenever it is first asked for", () => {
+test("a key has its newest version that is not applied, whenever it is first asked for", async () => {
   const key = fc.constantFrom("a", "b", "c");
   const step = fc.oneof(
     fc.record({ propose: fc.array(key, { minLength: 1, maxLength: 3 }) }),
@@ -35,7 +35,7 @@ test("a key has its newest version that is not applied, whenever it is first ask
     }
     expect(new Map(proposed.entries())).toEqual(new Map(model.map((row) => [row.key, row])));
   });
-  fc.assert(property);
+  await fc.assert(property);
 });
 
 function rowOf(key: string, timeUs: number): Row {

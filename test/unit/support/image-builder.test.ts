@@ -295,8 +295,8 @@ describe("a record", () => {
   });
 });
 
-test("the same seed makes the same image", () => {
-  fc.assert(
+test("the same seed makes the same image", async () => {
+  await fc.assert(
     fc.property(fc.integer(), (seed) => {
       const operations = record(
         create("a", 1),
