@@ -191,8 +191,7 @@ export class CookedRun implements Item, RunSpan {
         this.#encodeHead(writer, names, at, this.writer);
       } else if (place === head?.place) {
         writer.again(this.#beginLike(writer, head, at), head.to);
-      } else if (place.stream === head?.place.stream) {
-        // It has learned nothing: whatever does gets a new stream.
+      } else if (place.stream === head?.place.stream && !this.learned?.has(at)) {
         writer.again(this.#beginLike(writer, head, at), head.topicFrom);
         writer.string(topics[at] as string).again(head.topicTo, head.to);
       } else {
