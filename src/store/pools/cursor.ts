@@ -5,7 +5,7 @@
 // Heads are opened lazily: a stream costs an index look-up before its first block is read, and a
 // block whose summary cannot match is never read. A cursor that takes many whole streams goes from
 // window to window instead, and finds the blocks of all streams at once. Generations follow each
-// other. A stream is left behind the last match of its filters.
+// other. A stream is read from the first start of its filters to their last match.
 
 import type { MissedReport, TtvRun } from "../api.ts";
 import type { MissingWant } from "../core/missing.ts";
@@ -295,7 +295,8 @@ export class ShardCursor {
   }
 
   /** Moves a head to its next batch that can match, and keeps it among the heads if there is one. */
-  #seek(slab: SlabSource, head: Head, afterUs: number): Promise<void> | undefined {
+  #seek(slab: SlabSource, head: Head, passedUs: number): Promise<void> | undefined {
+    const afterUs = Math.max(passedUs, head.wants.startUs);
     if (head.wants.endsBy(afterUs)) {
       head.queue.length = 0;
       return undefined;
@@ -315,7 +316,7 @@ export class ShardCursor {
     if (ref === undefined) return undefined;
     const firstUs = ref.kind === "memory" ? ref.batch.timeUs(0) : metAtUs(ref.row);
     if (firstUs > this.#untilUs) return undefined;
-    if (ref.kind === "disk" && !head.wants.mayMatch(ref.row.summary)) {
+    if (ref.kind === "disk" && !head.wants.mayMatch(ref.row)) {
       this.#parts.counters.blocksSkipped++;
       return this.#seek(slab, head, ref.row.lastTimeUs);
     }
@@ -378,7 +379,7 @@ export class ShardCursor {
       if (ref.kind === "memory" || metAtUs(ref.row) > this.#untilUs) return;
       const { row } = ref;
       if (head.wants.endsBy(row.firstTimeUs - 1)) return;
-      if (!head.wants.mayMatch(row.summary)) continue;
+      if (!head.wants.mayMatch(row)) continue;
       if (!this.#parts.readAhead.take(row.sizeBytes, this.#aheadBytes)) return;
       this.#aheadBytes += row.sizeBytes;
       head.ahead.push(beginRead(slab, head, row));

@@ -6,6 +6,7 @@
 
 import { FilterTrie } from "../../topic/index.ts";
 import type { Residual } from "../core/structure.ts";
+import type { BlockRow } from "../layout/index-row.ts";
 import { mayHave, type SummaryKeys, summaryKeysOf } from "../layout/summary.ts";
 import { matchTopics, type TtvBatch } from "../layout/ttv-view.ts";
 import type { Wanted } from "./source.ts";
@@ -126,6 +127,7 @@ export class StreamWants {
   readonly #wants: Want[] = [];
   #trie: FilterTrie<Want> | undefined;
   #keys: SummaryKeys[] | undefined;
+  #startUs = Number.POSITIVE_INFINITY;
   #lastMatchUs = 0;
   #topics: Wanted = "some";
 
@@ -134,9 +136,15 @@ export class StreamWants {
     return this.#topics;
   }
 
+  /** Nothing up to here is wanted. */
+  get startUs(): number {
+    return this.#startUs;
+  }
+
   /** REQUIRES: nothing was matched yet. */
   add(want: Want): void {
     this.#wants.push(want);
+    this.#startUs = Math.min(this.#startUs, want.startUs);
     if (want.residual === "all") this.#topics = "all";
   }
 
@@ -149,9 +157,13 @@ export class StreamWants {
     return timeUs >= this.#lastMatchUs;
   }
 
-  mayMatch(summary: Uint8Array): boolean {
+  /** A filter that begins behind a block has no say in whether it is read. */
+  mayMatch({ summary, lastTimeUs }: BlockRow): boolean {
     this.#keys ??= this.#wants.map(({ residual }) => summaryKeysOf(residual));
-    for (const keys of this.#keys) if (mayHave(summary, keys)) return true;
+    for (let at = 0; at < this.#keys.length; at++) {
+      const hasBegun = (this.#wants[at] as Want).startUs < lastTimeUs;
+      if (hasBegun && mayHave(summary, this.#keys[at] as SummaryKeys)) return true;
+    }
     return false;
   }
 

@@ -7,6 +7,7 @@ import { decodeBlock, encodeBlock } from "../../../src/store/layout/block.ts";
 import { ShardCursor } from "../../../src/store/pools/cursor.ts";
 import { createHead, matchesOf, runLength } from "../../../src/store/pools/head.ts";
 import type { Want } from "../../../src/store/pools/wants.ts";
+import { LogSlab } from "../../../src/store/slab/log-slab.ts";
 import { put, shardDir } from "../../support/lost-block.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
@@ -133,6 +134,38 @@ test("a filter that begins behind a backlog comes and goes without a new cursor"
   set("d/#");
   await take(9);
   expect(reader.values).toEqual(["d/1", "d/2", "early", "d/3", "late"]);
+});
+
+test.each([
+  { where: "a stream of its own", early: "cmd", wideStreamsMin: 32, skips: false },
+  { where: "such a stream, read by windows", early: "cmd", wideStreamsMin: 1, skips: false },
+  { where: "the stream of an earlier one", early: "d/own", wideStreamsMin: 32, skips: true },
+])("no block is read for a filter that began behind it, in $where", async (form) => {
+  const { early, wideStreamsMin } = form;
+  const passed = async (count: number) => {
+    const m = new StoreMachine({ seed: 1, store: { shards: 1, wideStreamsMin } });
+    const { store } = await m.boot();
+    for (const filter of [early, "d/#"]) store.interest.add(filter, store.tail());
+    // Two of them are a block.
+    const send = (topic: string, value = "other") =>
+      m.clock.complete(append(store, appendRequest(topic, value.padEnd(30_000))));
+    for (let n = 0; n < 100; n++) await send(`d/${n}`);
+    const before = store.tail();
+    await send(early, "first");
+    for (let n = 0; n <= count; n++) await send(`d/${100 + (n % 10)}`);
+    const start = store.tail();
+    await send("d/100", "late");
+    await send(early, "last");
+    await m.clock.complete(store.checkpoint());
+    using reads = vi.spyOn(LogSlab.prototype, "read");
+    const reader = new Reader(store, [early, "d/#"], before, { starts: new Map([["d/#", start]]) });
+    await m.clock.advance(1000);
+    expect(reader.values.map((value) => value.trim())).toEqual(["first", "late", "last"]);
+    return { reads: reads.mock.calls.length, skipped: store.counters.blocksSkipped };
+  };
+  const [few, many] = [await passed(20), await passed(200)];
+  expect(many.reads).toBe(few.reads);
+  expect(many.skipped > few.skipped).toBe(form.skips);
 });
 
 test("a filter that is set again with its start tells its new context", async () => {
