@@ -153,8 +153,10 @@ test.each([
     const before = store.tail();
     await send(early, "first");
     for (let n = 0; n <= count; n++) await send(`d/${100 + (n % 10)}`);
-    const start = store.tail();
     await send("d/100", "late");
+    // The first time that it wants is the last of a block.
+    const start = new Map(Array.from(store.tail(), ([shard, timeUs]) => [shard, timeUs - 1]));
+    await m.clock.complete(store.checkpoint());
     await send(early, "last");
     await m.clock.complete(store.checkpoint());
     using reads = vi.spyOn(LogSlab.prototype, "read");
