@@ -106,7 +106,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "syncs of {{ $labels.instance }} take over 100 ms at the 99th percentile"
-          action: Every ack waits for one. `flagstone doctor` times the disk; look for other writers.
+          action: >-
+            Every ack waits for one. `flagstone doctor` tells whether the node is busy;
+            if not, look for other writers on the disk.
 
       - alert: FlagstoneEventLoopBlocked
         expr: >-
