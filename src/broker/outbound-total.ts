@@ -36,7 +36,7 @@ const reserveShare = (1 - nearLimitShare) / (classCount - 1);
 /** Of all classes: more than that of a small total, where two large messages would leave none. */
 export const reserveBytesMin = 32 * 1024 * 1024;
 const lookMs = 1000;
-/** Each closes a socket: some milliseconds. The rest are cut in the next turns. */
+/** To close so many sockets takes some milliseconds. The rest are cut in the next turns. */
 export const cutsPerTurnMax = 128;
 /** Longer than a read of a busy disk: one that hangs keeps its room from others for so long. */
 export const expectedMsMax = 250;
