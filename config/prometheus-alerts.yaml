@@ -95,30 +95,35 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value }} critical alarms"
           action: "`flagstone alarms` names them with what to do."
 
-      # The time of a sync has two waits for the event loop in it, which are not the disk's.
+      # The time of a sync has waits for the event loop in it: slow ones raise this alert or the next.
+      # The thresholds are bounds of buckets, between which a quantile is only a guess.
       - alert: FlagstoneSlowDisk
         expr: >-
           histogram_quantile(0.99, sum by (le, instance)
-          (rate(flagstone_log_sync_duration_seconds_bucket[5m])))
-          - 2 * histogram_quantile(0.99, sum by (le, instance)
-          (rate(flagstone_event_loop_delay_seconds_bucket[5m]))) > 0.1
+          (rate(flagstone_log_sync_duration_seconds_bucket[5m]))) > 0.1
+          unless histogram_quantile(0.99, sum by (le, instance)
+          (rate(flagstone_event_loop_delay_seconds_bucket[5m]))) > 0.02
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "syncs of {{ $labels.instance }} take over 100 ms at the 99th percentile"
-          action: >-
-            Every ack waits for one. `flagstone doctor` tells whether the node is busy;
-            if not, look for other writers on the disk.
+          action: Every ack waits for one. Look for other writers on the disk.
 
       - alert: FlagstoneEventLoopBlocked
         expr: >-
           histogram_quantile(0.99, sum by (le, instance)
-          (rate(flagstone_event_loop_delay_seconds_bucket[5m]))) > 0.1
+          (rate(flagstone_event_loop_delay_seconds_bucket[5m]))) > 0.2
+          or histogram_quantile(0.99, sum by (le, instance)
+          (rate(flagstone_event_loop_delay_seconds_bucket[5m]))) > 0.02
+          and histogram_quantile(0.99, sum by (le, instance)
+          (rate(flagstone_log_sync_duration_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "the event loop of {{ $labels.instance }} is late by over 100 ms"
-          action: The node has more to do than one core can; spread clients, lower rates.
+          summary: "the event loop of {{ $labels.instance }} is late by {{ $value | humanizeDuration }}"
+          action: >-
+            The node has more to do than one core can; spread clients, lower rates.
+            `flagstone doctor` tells whether the disk is slow too.
 
       - alert: FlagstoneQuotaNear
         expr: flagstone_group_physical_bytes > 0.9 * flagstone_group_quota_bytes and flagstone_group_quota_bytes > 0
