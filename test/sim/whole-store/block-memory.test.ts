@@ -3,6 +3,7 @@
 import { expect, onTestFinished, test, vi } from "vitest";
 import type { DeliverableTtv } from "../../../src/store/index.ts";
 import { OpenBlock } from "../../../src/store/layout/open-block.ts";
+import { collectGarbage } from "../../support/heap-size.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
 import { StoreMachine } from "../../support/store-machine.ts";
 
@@ -55,6 +56,26 @@ test("steady writing needs new memory for few of its blocks, and a pause lets th
   await sendRuns(1);
   expect(await made()).toBe(count + 1);
   expect(numbersOf(await readAll())).toEqual(sent.map(Number));
+});
+
+test("memory that no later block takes does not pile up while writing goes on", async () => {
+  const m = new StoreMachine({ seed: 1, store: { shards: 1 }, segmentBytes: 8 * 1024 * 1024 });
+  const { store } = await m.boot();
+  const vacate = vi.spyOn(OpenBlock.prototype, "vacate");
+  // Each block expects what the one before held, which is of another size.
+  for (let n = 0; n < 200; n++) {
+    const value = "x".repeat(n % 2 === 0 ? 1 : blockTtvs * frameBytes);
+    store.append(appendRequest("t", value), () => undefined);
+  }
+  await m.clock.runUntil(() => vacate.mock.calls.length > 180);
+  const left = [...new Set(vacate.mock.results.map(({ value }) => value.frames))].map(
+    (frames) => new WeakRef(frames),
+  );
+  vacate.mockRestore();
+  await collectGarbage();
+  expect(left.length).toBeGreaterThan(100);
+  expect(left.filter((frames) => frames.deref() !== undefined).length).toBeLessThan(40);
+  await m.clock.complete(store.close());
 });
 
 test("what a reader got out of blocks that were not written yet stays as it is", async () => {

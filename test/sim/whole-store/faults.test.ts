@@ -290,6 +290,18 @@ test("a gate calls whoever waits once, and not those who went away", async () =>
   expect(told).toEqual(["first", "second"]);
 });
 
+test("a gate closes above its brim, and opens at seven eighths of it", () => {
+  const log = { failure: undefined, full: false, pendingBytes: 0 };
+  const settings = { writeBufferBytesMax: 1_000, pendingBytesMax: 1_000 };
+  const parts = { settings, log: log as unknown as WriteAheadLog, relieve: () => undefined };
+  const gate = new WriteGate({ ...parts, clock: new SimClock() });
+  const areOpen = [1_000, 1_001, 876, 875, 1_000].map((pendingBytes) => {
+    log.pendingBytes = pendingBytes;
+    return gate.refusal === undefined;
+  });
+  expect(areOpen).toEqual([true, false, false, true, true]);
+});
+
 test("a closed gate makes one error for each reason, not for each who asks", () => {
   const log = { failure: undefined, full: true, pendingBytes: 2_000 };
   const settings = { writeBufferBytesMax: 1_000, pendingBytesMax: 1_000 };

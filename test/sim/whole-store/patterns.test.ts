@@ -70,6 +70,10 @@ test("a first message that leaves its entry no room for the patterns is refused"
   const large = () =>
     m.clock.complete(append(store, appendRequest("t", "x".repeat(2 ** 20 - 999))));
   await expect(large()).rejects.toMatchObject({ code: "STORE_ENTRY_TOO_LARGE" });
+  const bytes = Buffer.alloc(2 ** 20 - 999);
+  const run = { publisher: "p", form: "raw", qos: 1, topics: ["t"], bytes } as const;
+  const told = new Promise((done) => store.appendRun({ ...run, starts: [0, bytes.length] }, done));
+  expect(await m.clock.complete(told)).toMatchObject({ code: "STORE_ENTRY_TOO_LARGE" });
   await fill(m, store);
   await large();
 });

@@ -118,3 +118,15 @@ test("a new block that is evicted before older ones is let go", async () => {
   await collectGarbage();
   expect([cache.sizeBytes, evicted.deref()]).toEqual([960, undefined]);
 });
+
+test("nothing stays of the reads of blocks that have left the cache", async () => {
+  const cache = new BlockCache(1_000);
+  const usedBytes = () => collectGarbage().then(() => process.memoryUsage().heapUsed);
+  const before = await usedBytes();
+  // Names of 16 MB in all.
+  for (let n = 0; n < 2_000; n++) {
+    await cache.get(Buffer.alloc(8_000, `${n} `).toString(), async () => batch(300));
+  }
+  expect((await usedBytes()) - before).toBeLessThan(8_000_000);
+  expect(cache.sizeBytes).toBe(900);
+});

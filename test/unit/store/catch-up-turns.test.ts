@@ -64,6 +64,19 @@ test("readers that do not share turns get it at once, however many they are", as
   expect(store.counters.fallBehinds).toBe(0);
 });
 
+test("who is put off in a crowd does not get again what it has just read", async () => {
+  const { clock, store, last } = await openCrowd(liveReadersMax(1) + 1);
+  last.room = 0;
+  await clock.complete(append(store, appendRequest("own", "1")));
+  // Between the ack and the offer.
+  store.append(appendRequest("all", "2"), () => {
+    last.room = 9;
+    last.subscriber.wake();
+  });
+  await clock.advance(100);
+  expect(last.values).toEqual(["1", "2"]);
+});
+
 test("who waits in a crowd gets what several publish in the order of its times", async () => {
   const { clock, store, last } = await openCrowd(liveReadersMax(1) + 1);
   const spent = vi.spyOn(store.catchUp, "isSpent", "get").mockReturnValue(true);

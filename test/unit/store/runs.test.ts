@@ -1,6 +1,16 @@
 import { describe, expect, test, vi } from "vitest";
 import type { CodedError } from "../../../src/base/index.ts";
-import type { AppendRun, AppendRunSpan, LocalStore, NotedTopic } from "../../../src/store/index.ts";
+import { storeErrors } from "../../../src/store/errors.ts";
+import {
+  type AppendDone,
+  type AppendRun,
+  type AppendRunSpan,
+  appendEach,
+  type LocalStore,
+  type NotedTopic,
+  type TtvRun,
+} from "../../../src/store/index.ts";
+import { LogShard } from "../../../src/store/log-shard.ts";
 import { Shard } from "../../../src/store/shard.ts";
 import { LogSlab } from "../../../src/store/slab/log-slab.ts";
 import { append, appendRequest, Reader } from "../../support/store-calls.ts";
@@ -74,6 +84,88 @@ describe("a run", () => {
     expect(await valuesIn(store)).toEqual(wanted);
     m.kill();
     expect(await valuesIn(await boot(m))).toEqual(wanted);
+  });
+
+  test("keeps a topic that a later item has learned, behind a checkpoint at its end", async () => {
+    const m = new StoreMachine({ seed: 1, ...oneShard });
+    const store = await boot(m);
+    const all = [...Array<string>(300).fill("old"), "new"];
+    await m.clock.complete(appendRun(store, runOf(all, all)));
+    await m.clock.complete(store.checkpoint());
+    m.kill();
+    expect((await readAll(m, await boot(m))).values).toEqual(all);
+  });
+
+  test("fills blocks as its appends do, and takes as much of the write buffer", async () => {
+    const long = topics.slice(0, 20).map((topic) => topic.padEnd(30_000));
+    const found: unknown[] = [];
+    for (const asRun of [true, false]) {
+      const m = new StoreMachine({ seed: 1, ...oneShard });
+      const store = await boot(m);
+      const run = runOf(Array(long.length).fill("t"), long);
+      await m.clock.complete<unknown>(
+        asRun
+          ? appendRun(store, run)
+          : Promise.all(long.map((value) => append(store, appendRequest("t", value)))),
+      );
+      await m.clock.advance(500);
+      found.push([m.phases.get("slab.sealed"), store.operator.groups()[0]!.writeBufferBytes]);
+    }
+    expect(found[0]).toEqual(found[1]);
+  });
+
+  test("of another node leaves the time of its last append with its writer", async () => {
+    const m = new StoreMachine({ seed: 1, ...oneShard });
+    const store = await boot(m);
+    const cook = vi.spyOn(LogShard.prototype, "appendRun");
+    await m.clock.complete(appendRun(store, runOf(["t"], ["0"])));
+    const shard = cook.mock.contexts[0] as LogShard;
+    cook.mockRestore();
+    const stamp = { name: "w", epoch: await m.clock.complete(shard.openWriter("w")), sequence: 1 };
+    const run = runOf(["t", "t", "t"], ["1", "2", "3"]);
+    const { timeUs } = await m.clock.complete(
+      new Promise<AppendRunSpan>((done) => shard.appendStamped(run, stamp, (_, all) => done(all))),
+    );
+    expect(shard.writerResult(stamp)).toBe(timeUs + 2);
+  });
+
+  test("that goes one by one tries none behind one that finds a queue full", () => {
+    const full = storeErrors.limitReached({ limit: "proposals", max: 1 });
+    const target = { append: vi.fn((_, done: AppendDone) => done(full, undefined)) };
+    const done = vi.fn();
+    appendEach(runOf(["a", "b", "c"], ["1", "2", "3"]), target, done);
+    expect(target.append).toHaveBeenCalledTimes(1);
+    expect(done).toHaveBeenLastCalledWith(full, { from: 1, count: 2, timeUs: 0 });
+  });
+
+  test("that a reader has read between its ack and its offer is not offered again", async () => {
+    const m = new StoreMachine({ seed: 1, ...oneShard });
+    const store = await boot(m);
+    const reader = new Reader(store, ["t"], new Map(), { room: 0 });
+    await m.clock.complete(append(store, appendRequest("t", "0")));
+    const times: number[] = [];
+    const offerRun = (run: TtvRun): number => {
+      for (let at = 0; at < run.count; at++) times.push(run.timeUs(at));
+      return run.count;
+    };
+    store.appendRun(runOf(["t", "t", "t"], ["1", "2", "3"]), () => {
+      Object.assign(reader, { offerRun, room: 9 }).subscriber.wake();
+    });
+    await m.clock.advance(100);
+    expect(times.length + reader.received.length).toBe(4);
+  });
+
+  test.each([0, 1, 2])("reaches a filter that begins at its append %i behind that", async (at) => {
+    const m = new StoreMachine({ seed: 1, ...oneShard });
+    const store = await boot(m);
+    const reader = await readAll(m, store, "t");
+    const all = ["0", "1", "2"];
+    store.appendRun(runOf(["t", "t", "t"], all), (_, { timeUs }) => {
+      const start = new Map([[store.logShards[0]!, timeUs + at]]);
+      reader.subscriber.setFilter({ filter: "t", start, context: "t" });
+    });
+    await m.clock.advance(100);
+    expect(reader.values).toEqual(all.slice(at + 1));
   });
 
   test("of one stream is replayed with each of its topics, however long", async () => {
