@@ -380,6 +380,20 @@ describe("of a durable publisher", () => {
       expect(delivered()).toEqual(["a q2", "b q2", "c q2", "d q2"]);
     });
 
+    test("also for one right behind what the store has taken of its batch", async () => {
+      const { world, say, delivered } = await setUp(options, lasting);
+      world.store.fate = () => undefined;
+      const append = world.store.append.bind(world.store);
+      const spy = vi.spyOn(world.store, "append");
+      spy.mockImplementationOnce(append).mockImplementationOnce(() => undefined);
+      await say(exactly("a", 1), exactly("b", 2));
+      await say(release(2));
+      spy.mock.calls[1]![1](error, undefined);
+      await world.advance(1000);
+      await say(exactly("c", 2));
+      expect(delivered()).toEqual(["a q2", "b q2", "c q2"]);
+    });
+
     test("also when that fails a second time", async () => {
       const { world, say, delivered } = await setUp(options, lasting);
       let tries = 0;

@@ -327,6 +327,24 @@ describe("acks", () => {
     expect(s.take()).toEqual(["pubrel 2", "pubrel 3", "pubrel 1"]);
   });
 
+  test("a PUBREC that comes during the write for another waits for the next, said twice too", async () => {
+    const world = await World.start();
+    const s = await world.client("s").connect();
+    await s.subscribe("t", { qos: 2 });
+    await Promise.all(["1", "2"].map((text) => world.publish("p", "t", text, { qos: 2 })));
+    await world.advance(100);
+    s.take();
+    const { writeCount } = world.store;
+    s.pubrec(1);
+    await world.clock.runUntil(() => world.store.writeCount > writeCount);
+    for (const id of [2, 2]) s.pubrec(id);
+    expect(s.take()).toEqual([]);
+    await world.clock.runUntil(() => s.peek().length > 0);
+    expect(s.take()).toEqual(["pubrel 1"]);
+    await world.advance(10);
+    expect(s.take()).toEqual(["pubrel 2"]);
+  });
+
   test("PUBREC with an error ends the exchange; an unknown id gets PUBREL 0x92", async () => {
     const world = await World.start();
     const s = await world.client("s").connect();

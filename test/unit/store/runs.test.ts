@@ -200,6 +200,19 @@ describe("a run", () => {
     whole.mockRestore();
   });
 
+  test("that is read from the log ends where another shard has taken times", async () => {
+    const m = new StoreMachine({ seed: 9 });
+    const store = await boot(m);
+    for (const _ of ["learned", "known"]) {
+      const all = [..."pprrrrpppprr"].map((publisher) => appendRequest("t", "v", { publisher }));
+      await m.clock.complete(Promise.all(all.map((request) => append(store, request))));
+    }
+    const timesIn = async (of: LocalStore) => seen(await readAll(m, of)).sort();
+    const before = await timesIn(store);
+    m.kill();
+    expect(await timesIn(await boot(m))).toEqual(before);
+  });
+
   test("is in the log what its appends one by one would be", async () => {
     const entries: string[] = [];
     for (const asRun of [true, false]) {
@@ -449,6 +462,14 @@ describe("a run with evidence", () => {
     await publish(runWith([1, 2]));
     expect([release([1, 9]), release([1, 1]), release([])]).toEqual([false, false, false]);
     expect(taken()).toEqual([1, 2]);
+  });
+
+  test("is not released by a shard that has failed", async () => {
+    const { m, publish, release } = await start();
+    await publish(runWith([1, 2]));
+    m.disk.inject({ on: "fdatasync", path: "data/log", fails: "EIO" });
+    await publish(runWith([3]));
+    expect(release([1, 2])).toBe(false);
   });
 
   test("for another database has it in both, and is released one by one", async () => {
