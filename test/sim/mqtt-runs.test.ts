@@ -4,13 +4,17 @@
 import { afterEach, expect, test, vi } from "vitest";
 import { Outbox } from "../../src/broker/peers/outbox.ts";
 import { PublishPath } from "../../src/broker/publish-path.ts";
+import { ForwardQueue } from "../../src/cluster/core/forward-queue.ts";
+import { clusterErrors } from "../../src/cluster/errors.ts";
 import { releaseVersions, versionOf } from "../../src/cluster/index.ts";
 import { ForwardedLog } from "../../src/cluster/log-front.ts";
 import type { Packet } from "../../src/mqtt/index.ts";
+import type { AppendRun } from "../../src/store/index.ts";
 import { LogShard } from "../../src/store/log-shard.ts";
 import { amount } from "../support/amount.ts";
 import { MqttCluster, type MqttMachine } from "../support/mqtt-cluster.ts";
 import { publishPacket, SimClient, subscribePacket } from "../support/sim-client.ts";
+import { Reader } from "../support/store-calls.ts";
 
 const inMemory = { cleanStart: true, properties: {} };
 const newest = releaseVersions.max;
@@ -42,6 +46,13 @@ const numbers = (count: number, from = 1): string[] =>
 /** Each has its number as payload and packet id. */
 function burst(topic: string, texts: readonly string[], qos: 0 | 1 = 1): Packet[] {
   return texts.map((text) => publishPacket(topic, text, qos, { packetId: qos * Number(text) }));
+}
+
+function runOf(values: readonly string[]): AppendRun {
+  const starts = [0];
+  for (const value of values) starts.push(starts.at(-1)! + value.length);
+  const [topics, bytes] = [values.map(() => "t"), Buffer.from(values.join(""))];
+  return { publisher: "p", form: "raw", qos: 1, topics, bytes, starts };
 }
 
 /** Reason codes, by packet id in the order in which they came. */
@@ -137,6 +148,52 @@ test("what expires of a burst keeps its interval at another node, stored or not"
   const again = await SimClient.connect(b, "d");
   await cluster.clock.advance(1_000);
   expect(again.payloads("s")).not.toContain("");
+});
+
+test("a stored burst reaches a session in memory at another node", async () => {
+  const [a, b] = await start("both");
+  await subscriber(a, "d", "t");
+  const live = await subscriber(b, "l", "t", inMemory);
+  (await SimClient.connect(a, "writer")).say(...burst("t", numbers(20)));
+  await cluster.clock.advance(1_000);
+  expect(live.payloads("t")).toEqual(numbers(20));
+});
+
+test("each piece of a run is told the times under which it is stored, at any node", async () => {
+  const machines = await start("times");
+  const reader = new Reader(machines[0].parts!.store, ["t"], new Map());
+  const told: string[] = [];
+  for (const { parts } of machines) {
+    parts!.store.appendRun(runOf(numbers(300)), (_, { from, count, timeUs }) => {
+      for (let at = 0; at < count; at++) told.push(`${from + at + 1} ${timeUs + at}`);
+    });
+  }
+  await cluster.clock.advance(1_000);
+  expect(told).toHaveLength(900);
+  const stored = reader.received.map(({ value, timeUs }) => `${value} ${timeUs}`);
+  expect(told.sort()).toEqual(stored.sort());
+});
+
+test("of a run, a message that no entry can hold is refused alone", async () => {
+  const [a] = await start("large");
+  const codes: unknown[] = [];
+  a.parts!.store.appendRun(runOf(["1", "x".repeat(9 * 1024 * 1024), "3"]), (error, { from }) => {
+    codes[from] = error?.code ?? "stored";
+  });
+  expect(codes[1]).toBe("STORE_ENTRY_TOO_LARGE");
+  await cluster.clock.advance(1_000);
+  expect(codes).toEqual(["stored", "STORE_ENTRY_TOO_LARGE", "stored"]);
+});
+
+test("no piece of a run is tried behind one that is refused at once", async () => {
+  const [a] = await start("crowded");
+  const crowded = clusterErrors.forwardsCrowded({ shard: 1 });
+  vi.spyOn(ForwardQueue.prototype, "ask").mockImplementationOnce((_request, _nowMs, done) =>
+    done(crowded, 0, 0),
+  );
+  const errors: unknown[] = [];
+  a.parts!.store.appendRun(runOf(numbers(300)), (error) => errors.push(error));
+  expect(errors).toEqual([crowded, crowded]);
 });
 
 test("below the version of runs no node is sent one", async () => {

@@ -60,6 +60,7 @@ export class RoutesWorld extends ChannelWorld {
     const routes = new LiveRoutes(words, {
       ...{ trie, clock, counters, settings: outbox },
       log: new LimitedLog(logger, clock, 10),
+      maySendRuns: () => true,
       isClosed: (topic) => topic.startsWith("$SYS"),
       retainedOver: async () => undefined,
       onRoom: () => {

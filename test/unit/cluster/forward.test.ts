@@ -282,6 +282,23 @@ describe("writes on their way to a leader", () => {
     });
   });
 
+  test("a run is a message: passed by the claim of another, and refused at the half", () => {
+    const { queue, values, opened } = queueOf({ requestsMax: 6 });
+    const frames = { topics: ["t"], bytes: Buffer.from("v"), starts: [0, 1] };
+    const run = { publisher: "p", form: "raw", qos: 1, ...frames } as const;
+    const done = vi.fn();
+    queue.setLeader(2, 0);
+    queue.ask({ kind: "run", run }, 0, done);
+    for (const publisher of ["x", "p"]) {
+      const item = { publisher, incarnation: 1, ownerEpoch: 1, packetId: 0 };
+      queue.ask({ kind: "claim", item }, 0, done);
+    }
+    queue.ask({ kind: "run", run }, 0, done);
+    expect(done.mock.calls).toMatchObject([[{ code: "CLUSTER_FORWARDS_CROWDED" }, 0, 0]]);
+    opened(1, 70);
+    expect(values()).toEqual(["open to 2", "1: claim run claim to 2"]);
+  });
+
   test("the queue is bounded, for messages at its half, and a batch as well", () => {
     const { queue, answers, append, values, opened } = queueOf({
       ...{ requestsMax: 5, batchRequestsMax: 2 },
