@@ -66,6 +66,8 @@ export interface Holder {
   readonly takenBytes: number;
   /** Since a call first found its network where it is now; 0 where that has taken all. */
   stalledMs(nowMs: number): number;
+  /** Since a call first found that it owes an ack, and has sent none; else 0. */
+  unackedMs(nowMs: number): number;
   /** The total has room again. */
   wake(): void;
   /** Its count is given up at once. */
@@ -253,11 +255,8 @@ export class OutboundTotal {
     const holding = this.#holdings.get(holder) ?? this.#beginHolding(holder, sizeBytes);
     this.#heldBytes += sizeBytes - holder.countedBytes;
     holder.countedBytes = sizeBytes;
-    holding.holderClass.chargedBytes -= holding.chargedBytes;
     if (sizeBytes === 0) return this.#endHolding(holder, holding);
-    holding.holderClass = this.#classOf(holder, sizeBytes);
-    holding.chargedBytes = sizeBytes - sharedBytes;
-    holding.holderClass.chargedBytes += holding.chargedBytes;
+    this.#charge(holder, holding, sizeBytes - sharedBytes);
     this.#lookLater();
   }
 
@@ -324,7 +323,17 @@ export class OutboundTotal {
     return holding;
   }
 
-  #endHolding(holder: Holder, { sinceMs, takenBeforeBytes, sizeKib }: Holding): void {
+  /** To the class that it has now. */
+  #charge(holder: Holder, holding: Holding, chargedBytes: number): void {
+    holding.holderClass.chargedBytes -= holding.chargedBytes;
+    holding.holderClass = this.#classOf(holder, holder.countedBytes);
+    holding.chargedBytes = chargedBytes;
+    holding.holderClass.chargedBytes += chargedBytes;
+  }
+
+  #endHolding(holder: Holder, holding: Holding): void {
+    const { sinceMs, takenBeforeBytes, sizeKib } = holding;
+    holding.holderClass.chargedBytes -= holding.chargedBytes;
     this.#holdings.delete(holder);
     const count = assertPresent(this.#countsByKib.get(sizeKib), "a holding is counted") - 1;
     if (count === 0) this.#countsByKib.delete(sizeKib);
@@ -340,11 +349,17 @@ export class OutboundTotal {
   }
 
   #kindOf(holder: Holder, sizeBytes: number): Kind {
-    const { provenBytes, refusal } = holder;
-    const isProven = provenBytes > ownBytesMax && rankOf(provenBytes) >= rankOf(sizeBytes);
-    if (refusal === "loses") return isProven ? "provenLoses" : "loses";
+    const isProven = this.#isProven(holder, sizeBytes);
+    if (holder.refusal === "loses") return isProven ? "provenLoses" : "loses";
     if (isProven) return "provenWaits";
     return this.#isOdd(holder, sizeBytes) ? "odd" : "waits";
+  }
+
+  /** The system's buffer takes much for a client that reads nothing: its acks tell. */
+  #isProven(holder: Holder, sizeBytes: number): boolean {
+    const { provenBytes } = holder;
+    if (provenBytes <= ownBytesMax || rankOf(provenBytes) < rankOf(sizeBytes)) return false;
+    return holder.unackedMs(this.#parts.clock.elapsedMs()) < promptMs;
   }
 
   /** It comes near the limit, with a size that nobody holds: it is none of the fleet. */
@@ -398,6 +413,8 @@ export class OutboundTotal {
   }
 
   #endLook(nowMs: number): void {
+    // A proof may have run out.
+    for (const [holder, held] of this.#holdings) this.#charge(holder, held, held.chargedBytes);
     this.wakeWaiting();
     if (this.#mayHaveWaiting && nowMs - this.#saidFullMs >= fullLineMs) this.#sayFull(nowMs);
     this.#cancelLook = undefined;

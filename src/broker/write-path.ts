@@ -231,6 +231,10 @@ export class ConnectionOutput implements Holder {
   #lentShareCount = 0;
   /** Of the write under way, once `stalledMs` has looked. */
   #progress: { readonly takenBytes: number | undefined; readonly atMs: number } | undefined;
+  /** A message above QoS 0 has been put in since its last ack. */
+  #owesAck = false;
+  /** Once `unackedMs` has looked. */
+  #owedSinceMs: number | undefined;
   /** What it holds is let go with its transport. */
   #isClosed = false;
   #refused = false;
@@ -361,6 +365,7 @@ export class ConnectionOutput implements Holder {
 
   /** A run, or a message, has been put in. Behind other bytes, which may be acks, it waits. */
   took(bytesBefore: number, qos: Qos): void {
+    if (qos > 0) this.#owesAck = true;
     const isLone = ++this.#runs === 1 && this.#runsBefore <= 1;
     const bytesMin = isLone && this.#turn.isBroadcast ? burstBytesMin : sharedChunkBytesMax;
     const { pendingBytes } = this.buffer;
@@ -460,6 +465,18 @@ export class ConnectionOutput implements Holder {
       this.#progress = { takenBytes, atMs: nowMs };
     }
     return nowMs - this.#progress.atMs;
+  }
+
+  unackedMs(nowMs: number): number {
+    if (!this.#owesAck) return 0;
+    this.#owedSinceMs ??= nowMs;
+    return nowMs - this.#owedSinceMs;
+  }
+
+  /** Whichever message: the client reads. */
+  acked(): void {
+    this.#owesAck = false;
+    this.#owedSinceMs = undefined;
   }
 
   wake(): void {

@@ -117,6 +117,50 @@ test("messages that are larger than a small total leave the other classes their 
   expect(quick.take().length).toBe(1);
 });
 
+test.each([
+  ["durable", durable],
+  ["in memory", {}],
+])("what the system takes for a crowd that acks nothing is no proof: %s", async (_, fields) => {
+  const { world, reader, send } = await start();
+  const quick = await reader("t", fields);
+  const crowd = [];
+  while (crowd.length < (4 * totalBytes) / crowdBytes) crowd.push(await reader("crowd", fields));
+  await send("t", crowdBytes);
+  for (const client of crowd) client.autoAck = false;
+  await send("crowd", crowdBytes);
+  for (const { transport } of crowd) transport.pause();
+  await send("crowd", crowdBytes);
+  await send("t", crowdBytes);
+  expect(quick.take().length).toBe(1);
+  await world.advance(promptMs + 2000);
+  for (let n = 0; n < 3; n++) await send("t", crowdBytes);
+  expect(quick.take().length).toBe(4);
+});
+
+test("a reader at QoS 0 owes no ack, and keeps its proof", async () => {
+  const { world, reader, send, crowd } = await start();
+  const quick = await reader("t");
+  for (let n = 0; n < 2; n++) await send("t", crowdBytes, 0);
+  await world.advance(promptMs);
+  await crowd();
+  await send("t", crowdBytes, 0);
+  expect(quick.take().length).toBe(3);
+});
+
+test("a proof that runs out while its holder is not cut frees the class", async () => {
+  const { clock, total, holder, woken } = plot();
+  const proven = (remote: string) => Object.assign(holder(remote), { provenBytes: totalBytes });
+  const [silent, quick] = [proven("silent"), proven("quick")];
+  silent.stalledMs = () => 0;
+  silent.unackedMs = () => clock.elapsedMs();
+  total.count(silent, totalBytes * 0.8);
+  total.refuse(quick, totalBytes * 0.8);
+  await clock.advance(promptMs - 1);
+  expect(woken).toEqual([]);
+  await clock.advance(1000);
+  expect(woken).toEqual(["quick"]);
+});
+
 test("a reader that has been slow since has to prove itself again", async () => {
   const { world, reader, send, crowd } = await start();
   const slow = await reader("t");
@@ -186,6 +230,7 @@ function plot() {
       movedMs: 0,
       cutMs: undefined as number | undefined,
       stalledMs: (nowMs: number): number => nowMs - own.movedMs,
+      unackedMs: (): number => 0,
       wake: (): void => void woken.push(remote),
       cut: (): void => {
         own.cutMs = clock.elapsedMs();
