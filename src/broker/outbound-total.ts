@@ -187,6 +187,8 @@ class Calls {
 
 export class OutboundTotal {
   readonly #bytesMax: number;
+  /** Where the reserves end. */
+  readonly #brimBytes: number;
   readonly #parts: OutboundTotalParts;
   readonly #holdings = new Map<Holder, Holding>();
   /** How many of them began with each size: those of a fleet are alike. */
@@ -211,6 +213,7 @@ export class OutboundTotal {
 
   constructor(bytesMax: number, parts: OutboundTotalParts) {
     this.#bytesMax = bytesMax;
+    this.#brimBytes = Math.max(bytesMax, bytesMax * nearLimitShare + reserveBytesMin);
     this.#parts = parts;
     this.#calls = new Calls(parts, () => this.wakeWaiting());
   }
@@ -344,8 +347,11 @@ export class OutboundTotal {
   }
 
   #classOf(holder: Holder, sizeBytes: number): HolderClass {
-    const place = kinds.indexOf(this.#kindOf(holder, sizeBytes));
-    return this.#classes[kinds.length * rankOf(sizeBytes) + place] as HolderClass;
+    return this.#classAt(this.#kindOf(holder, sizeBytes), sizeBytes);
+  }
+
+  #classAt(kind: Kind, sizeBytes: number): HolderClass {
+    return this.#classes[kinds.length * rankOf(sizeBytes) + kinds.indexOf(kind)] as HolderClass;
   }
 
   #kindOf(holder: Holder, sizeBytes: number): Kind {
@@ -357,9 +363,12 @@ export class OutboundTotal {
 
   /** The system's buffer takes much for a client that reads nothing: its acks tell. */
   #isProven(holder: Holder, sizeBytes: number): boolean {
-    const { provenBytes } = holder;
-    if (provenBytes <= ownBytesMax || rankOf(provenBytes) < rankOf(sizeBytes)) return false;
-    return holder.unackedMs(this.#parts.clock.elapsedMs()) < promptMs;
+    if (!hasTaken(holder, sizeBytes)) return false;
+    if (holder.unackedMs(this.#parts.clock.elapsedMs()) < promptMs) return true;
+    // Each that leaves its class lets in the next: a crowd would come to have all reserves.
+    const kind = this.#holdings.get(holder)?.holderClass.kind;
+    if (kind !== "provenLoses" && kind !== "provenWaits") return false;
+    return this.sizeBytes >= (this.#bytesMax * nearLimitShare + this.#brimBytes) / 2;
   }
 
   /** It comes near the limit, with a size that nobody holds: it is none of the fleet. */
@@ -378,8 +387,7 @@ export class OutboundTotal {
     const allBytes = this.sizeBytes + keptBytes;
     const classBytes = chargedBytes + keptInClassBytes;
     if (allBytes < this.#bytesMax * nearLimitShare) return true;
-    const brimBytes = Math.max(this.#bytesMax, this.#bytesMax * nearLimitShare + reserveBytesMin);
-    return classBytes < this.#bytesMax * reserveShare && allBytes < brimBytes;
+    return classBytes < this.#bytesMax * reserveShare && allBytes < this.#brimBytes;
   }
 
   #isNearLimit(comingBytes = 0): boolean {
@@ -425,9 +433,20 @@ export class OutboundTotal {
   *#stalled(isNearLimit: boolean): Generator<Holder, void> {
     const { clock } = this.#parts;
     for (const [holder, holding] of this.#holdings) {
-      const patienceMs = isNearLimit ? patienceMsOf(holder, holding) : stallMs;
+      const patienceMs = isNearLimit ? this.#patienceMsOf(holder, holding) : stallMs;
       if (holder.stalledMs(clock.elapsedMs()) >= patienceMs) yield holder;
     }
+  }
+
+  /** Near the limit. All that its network has taken may still lie in the system's buffer. */
+  #patienceMsOf(holder: Holder, { holderClass, takenBeforeBytes }: Holding): number {
+    const { countedBytes, refusal } = holder;
+    // It may have left that class for a late ack: its room is wanted there no less.
+    const left = hasTaken(holder, countedBytes) && this.#classAt("provenLoses", countedBytes);
+    const isAnyWaiting = holderClass.waiting.size > 0 || (left && left.waiting.size > 0);
+    if (refusal === "loses" && isAnyWaiting) return stallNearLimitMs;
+    const bufferMs = (holder.takenBytes - takenBeforeBytes) / bufferedBytesPerMs;
+    return Math.min(stallMs, Math.max(stallNearLimitMs, bufferMs));
   }
 
   /** Those who read slowly, or leave before they are cut, are named nowhere else. */
@@ -462,9 +481,7 @@ function rankOf(sizeBytes: number): number {
   return rank;
 }
 
-/** Near the limit. All that its network has taken may still lie in the system's buffer. */
-function patienceMsOf(holder: Holder, { holderClass, takenBeforeBytes }: Holding): number {
-  const isAnyLosing = holder.refusal === "loses" && holderClass.waiting.size > 0;
-  const bufferMs = isAnyLosing ? 0 : (holder.takenBytes - takenBeforeBytes) / bufferedBytesPerMs;
-  return Math.min(stallMs, Math.max(stallNearLimitMs, bufferMs));
+/** Promptly, and as much as is of that rank. */
+function hasTaken({ provenBytes }: Holder, sizeBytes: number): boolean {
+  return provenBytes > ownBytesMax && rankOf(provenBytes) >= rankOf(sizeBytes);
 }

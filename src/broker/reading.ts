@@ -65,8 +65,6 @@ export class Reading
   /** Acks of it may stand where they cannot be read ahead. */
   #mayHideAcks = false;
   #isPaused = false;
-  /** The broker is why nothing is heard of the client. */
-  #isHeld = false;
   /** The transport is paused while this is much, or may not be read. */
   readonly #unread: Buffer[] = [];
   /** So many of them, from the first on, hold whole PUBLISHes and nothing else. */
@@ -457,7 +455,7 @@ export class Reading
   /** One of the reasons to be read or not may have changed. */
   update(): void {
     if (this.#owner.hasEnded()) return;
-    const { core, transport, timers } = this.#parts;
+    const { core, output, transport, timers } = this.#parts;
     const { clock, counters, intake } = this.#shared;
     if (this.#awaited === intake) intake.weigh(this, this.#unreadBytes());
     const isLimited = this.#isTooFast || this.#isBlocked();
@@ -467,12 +465,12 @@ export class Reading
     const isHeld = isLimited || this.#isInLine || (mayRead && hasUnread);
     if (isHeld) {
       core.pauseKeepAlive(clock.elapsedMs());
-    } else if (this.#isHeld) {
+    } else if (output.isUnheard) {
       core.resumeKeepAlive(clock.elapsedMs());
       // Also where it stays paused: who does not read its answers is timed again.
       timers.watch();
     }
-    this.#isHeld = isHeld;
+    output.isUnheard = isHeld;
     if (mayRead && hasUnread && this.#isOverTime()) this.#joinFloods();
     const mayGoOn = mayRead && hasUnread && this.#awaited === undefined;
     const mayClose = this.#close !== undefined && this.#isAllRead();

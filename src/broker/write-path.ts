@@ -213,6 +213,8 @@ export class ConnectionOutput implements Holder {
   countedBytes = 0;
   provenBytes = 0;
   refusal: Refusal = "loses";
+  /** Kept by its reading: the broker is why nothing is heard of the client. */
+  isUnheard = false;
   /** From its CONNACK on. */
   session: { readonly isReading?: boolean } | undefined;
   readonly #turn: WriteTurn;
@@ -469,7 +471,7 @@ export class ConnectionOutput implements Holder {
 
   unackedMs(nowMs: number): number {
     if (!this.#owesAck) return 0;
-    this.#owedSinceMs ??= nowMs;
+    if (this.#owedSinceMs === undefined || this.isUnheard) this.#owedSinceMs = nowMs;
     return nowMs - this.#owedSinceMs;
   }
 

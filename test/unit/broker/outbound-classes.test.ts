@@ -161,6 +161,22 @@ test("a proof that runs out while its holder is not cut frees the class", async 
   expect(woken).toEqual(["quick"]);
 });
 
+test("proofs that run out one after the other leave the other classes their room", async () => {
+  const { clock, total, holder } = plot();
+  const sizeBytes = 2_000_000;
+  for (let n = 0; n < 100; n++) {
+    const [slow, sinceMs] = [
+      Object.assign(holder(), { provenBytes: sizeBytes }),
+      clock.elapsedMs(),
+    ];
+    slow.stalledMs = () => 0;
+    slow.unackedMs = () => clock.elapsedMs() - sinceMs;
+    if (total.admits(slow, sizeBytes)) total.count(slow, sizeBytes);
+    await clock.advance(2000);
+  }
+  expect(total.admits(holder(), 20_000)).toBe(true);
+});
+
 test("a reader that has been slow since has to prove itself again", async () => {
   const { world, reader, send, crowd } = await start();
   const slow = await reader("t");
@@ -274,6 +290,18 @@ test.each([
     expect(stalled.cutMs).toBe(patienceMs);
   },
 );
+
+test("one whose proof has run out is still cut for those who lose in the class that it has left", async () => {
+  const { clock, total, holder } = plot();
+  const proven = () => Object.assign(holder(), { provenBytes: totalBytes });
+  const [stalled, next] = [proven(), Object.assign(proven(), { movedMs: Infinity })];
+  Object.assign(stalled, { movedMs: 1000, unackedMs: () => clock.elapsedMs() });
+  for (const one of [stalled, next]) total.count(one, totalBytes);
+  stalled.takenBytes += 1e9;
+  total.refuse(proven(), totalBytes);
+  await clock.advance(2 * stallMs);
+  expect(stalled.cutMs).toBe(stalled.movedMs + stallNearLimitMs);
+});
 
 test("room goes to the small first, and within a class in the order of coming", () => {
   const { total, holder, woken } = plot();
