@@ -110,8 +110,9 @@ export class ClientConnection
     this.#tap = new ConnectionTap(parts.tap, this);
     const onRoom = this.#onRoom.bind(this);
     this.#output = new ConnectionOutput(turn, transport, settings.outboundBufferBytesMax, onRoom);
+    const nowMs = clock.elapsedMs();
     const { buffer } = this.#output;
-    this.#core = new ServerConnection(settings.mqtt, this, buffer, clock.elapsedMs(), parts.runs);
+    this.#core = new ServerConnection(settings.mqtt, this, buffer, nowMs, parts.runs);
     this.#timers = new ConnectionTimers(parts, this.#core);
     this.answers = new PublishAnswers({ core: this.#core, tap: this.#tap, counters, log }, this);
     const [core, output, timers, { traffic }] = [this.#core, this.#output, this.#timers, ticket];
@@ -465,7 +466,6 @@ export class ClientConnection
   onPubacks(packetIds: Uint16Array, count: number): boolean {
     if (this.#tap.isWatched) return false;
     this.#reading.creditAcks(count);
-    this.#output.acked();
     const wrongId = this.#accepted?.session.pubacks(packetIds, count);
     if (wrongId !== undefined) this.#acked("PUBACK", wrongId, reason.success, wrongId);
     return true;
@@ -510,7 +510,6 @@ export class ClientConnection
   #acked(packet: AckPacket, packetId: number, reasonCode: ReasonCode, fault: number | undefined) {
     this.#tap.acked(packet, packetId, reasonCode);
     this.#reading.creditAcks(1);
-    this.#output.acked();
     if (fault === undefined) return;
     this.#core.protocolError(`${packet} for packet ${packetId} in the wrong state`);
   }
@@ -566,8 +565,9 @@ export class ClientConnection
   }
 
   #detach(session: Session, cause: DetachCause): void {
+    const { log } = this.#parts;
     const done = session.detach(cause).catch((error: unknown) => {
-      this.#parts.log.warn("broker.detach_failed", { ...this.#names(), error });
+      log.warn("broker.detach_failed", { ...this.#names(), error });
     });
     this.#owner.detaching(done);
   }

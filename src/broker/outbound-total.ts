@@ -442,8 +442,9 @@ export class OutboundTotal {
   #patienceMsOf(holder: Holder, { holderClass, takenBeforeBytes }: Holding): number {
     const { countedBytes, refusal } = holder;
     // It may have left that class for a late ack: its room is wanted there no less.
-    const left = hasTaken(holder, countedBytes) && this.#classAt("provenLoses", countedBytes);
-    const isAnyWaiting = holderClass.waiting.size > 0 || (left && left.waiting.size > 0);
+    const wasProven = hasTaken(holder, countedBytes);
+    const former = wasProven ? this.#classAt("provenLoses", countedBytes) : holderClass;
+    const isAnyWaiting = holderClass.waiting.size > 0 || former.waiting.size > 0;
     if (refusal === "loses" && isAnyWaiting) return stallNearLimitMs;
     const bufferMs = (holder.takenBytes - takenBeforeBytes) / bufferedBytesPerMs;
     return Math.min(stallMs, Math.max(stallNearLimitMs, bufferMs));

@@ -307,6 +307,7 @@ export class Reading
   }
 
   creditAcks(count: number): void {
+    this.#parts.output.acked();
     this.#time.countAcks(count);
     this.#ackCredit = Math.min(ackCreditMax, this.#ackCredit + count);
   }

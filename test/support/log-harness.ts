@@ -1,6 +1,13 @@
 // Small logs for tests: tiny segments, records, and a log on simulated disk and clock.
 
-import { type Disk, SeededRandom, SimClock, SimDisk, silentLogger } from "../../src/base/index.ts";
+import {
+  type Clock,
+  type Disk,
+  SeededRandom,
+  SimClock,
+  SimDisk,
+  silentLogger,
+} from "../../src/base/index.ts";
 import {
   defaultLogSettings,
   type LogComponents,
@@ -66,6 +73,19 @@ export class LogHarness {
   open(settings: Partial<LogSettings> = {}): Promise<WriteAheadLog> {
     const merged = { ...this.settings, ...settings };
     return this.clock.complete(openLog(merged, this.components(), logDir));
+  }
+
+  /** Time passes with each look: one callback a turn during a write, and turns outlast a flush. */
+  openHasty(): Promise<WriteAheadLog> {
+    const { clock } = this;
+    let looks = 0;
+    const hasty: Clock = {
+      wallUs: () => clock.wallUs(),
+      elapsedMs: () => clock.elapsedMs() + 2 * looks++,
+      schedule: (delayMs, task) => clock.schedule(delayMs, task),
+      soon: (task) => void clock.schedule(10, task),
+    };
+    return clock.complete(openLog(this.settings, { ...this.components(), clock: hasty }, logDir));
   }
 
   /** Appends and waits until all are durable. */

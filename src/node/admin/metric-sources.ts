@@ -7,9 +7,9 @@ import { readMemory } from "../proc.ts";
 import { version } from "../version.ts";
 import type { ReadyParts, Viewed } from "./view.ts";
 
-type Gauge = Extract<MetricSource, { read: unknown }>;
+type Read = Extract<MetricSource, { read: unknown }>["read"];
 
-const gauge = (name: string, help: string, read: Gauge["read"]): MetricSource => ({
+const gauge = (name: string, help: string, read: Read): MetricSource => ({
   kind: "gauge",
   name,
   help,

@@ -1,14 +1,14 @@
 // Where a flush, a segment or a backlog file ends, and what is told on which side of it.
 
 import { describe, expect, test } from "vitest";
-import { type Clock, writeFully } from "../../../src/base/index.ts";
+import { writeFully } from "../../../src/base/index.ts";
 import { writeBacklog } from "../../../src/log/backlog.ts";
 import {
   flushHeaderBytes,
   recordHeaderBytes,
   segmentHeaderBytes,
 } from "../../../src/log/format.ts";
-import { openLog, readBacklog } from "../../../src/log/index.ts";
+import { readBacklog } from "../../../src/log/index.ts";
 import { RecordGroup } from "../../../src/log/writer.ts";
 import {
   appendOne,
@@ -36,16 +36,7 @@ test("only the records of a flush hear that it is written, also behind one that 
 test("a flush that is synced while the one before is being told is told behind it", async () => {
   const harness = new LogHarness();
   const { clock } = harness;
-  // Time passes with each look, and a turn outlasts a flush.
-  let looks = 0;
-  const hasty: Clock = {
-    wallUs: () => clock.wallUs(),
-    elapsedMs: () => clock.elapsedMs() + 2 * looks++,
-    schedule: (delayMs, task) => clock.schedule(delayMs, task),
-    soon: (task) => void clock.schedule(10, task),
-  };
-  const components = { ...harness.components(), clock: hasty };
-  const log = await clock.complete(openLog(tinySettings, components, logDir));
+  const log = await harness.openHasty();
   const records = recordsOf(1, 1, 40);
   const told: number[] = [];
   for (const record of records) log.append(record, () => told.push(record.index));

@@ -2,13 +2,7 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { describe, expect, test } from "vitest";
-import {
-  type Clock,
-  nodeDisk,
-  silentLogger,
-  systemClock,
-  systemRandom,
-} from "../../../src/base/index.ts";
+import { nodeDisk, silentLogger, systemClock, systemRandom } from "../../../src/base/index.ts";
 import { defaultLogSettings, openLog, readBacklog } from "../../../src/log/index.ts";
 import {
   appendAll,
@@ -89,16 +83,7 @@ describe("appending", () => {
   test("a failure tells those first whose records are synced", async () => {
     const harness = new LogHarness();
     const { clock } = harness;
-    // Time passes with each look: one callback a turn while a write is under way, and turns are long.
-    let looks = 0;
-    const hasty: Clock = {
-      wallUs: () => clock.wallUs(),
-      elapsedMs: () => clock.elapsedMs() + 2 * looks++,
-      schedule: (delayMs, task) => clock.schedule(delayMs, task),
-      soon: (task) => void clock.schedule(10, task),
-    };
-    const components = { ...harness.components(), clock: hasty };
-    const log = await clock.complete(openLog(tinySettings, components, logDir));
+    const log = await harness.openHasty();
     const order: string[] = [];
     const append = (index: number, written?: () => void): void =>
       log.append(
