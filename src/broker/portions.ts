@@ -34,6 +34,8 @@ const sharedBytes = 32 * 1024;
 /** A quarter of a reader's window, in messages and bytes. */
 export const turnMessagesMax = 256;
 export const turnBytesMax = 256 * 1024;
+/** Of one in line, within `sharedBytes`: each share costs writes of its own, of acks and messages. */
+const shareMessagesMin = turnMessagesMax / 2;
 /** Some tenths of a second where each message goes by itself; peers give up after 2 s of silence. */
 export const clusterTurnMessagesMax = 4096;
 /** Turns without its progress behind which a reader is slow by itself, or has caught up. */
@@ -85,11 +87,18 @@ export class Portions {
     return this.#line.size;
   }
 
-  /** How many bytes may be read now of a client that has sent so many. For the rest: `wait`. */
-  allow(sentBytes: number): number {
+  /**
+   * How many bytes may be read now of a client that has sent so many. For the rest: `wait`.
+   * `messageBytes`: of each of its last PUBLISHes.
+   */
+  allow(sentBytes: number, messageBytes = 0): number {
     if (!this.isShort) return Math.min(sentBytes, portionBytesMax);
     this.#nextTurn.plan();
-    const shareBytes = Math.max(portionBytesMin, Math.floor(sharedBytes / (this.#line.size + 1)));
+    const shareBytes = Math.max(
+      portionBytesMin,
+      Math.min(sharedBytes, shareMessagesMin * messageBytes),
+      Math.floor(sharedBytes / (this.#line.size + 1)),
+    );
     const allowedBytes = this.#isFull() ? 0 : Math.min(sentBytes, shareBytes);
     if (allowedBytes < sentBytes) this.#counters.portionsCut++;
     this.#bytes += allowedBytes;

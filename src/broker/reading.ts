@@ -17,7 +17,6 @@ import {
   type PublishRun,
   peekSize,
   reason,
-  siftAcks,
   takeCensus,
 } from "../mqtt/index.ts";
 import type { FilterLine } from "./filter-line.ts";
@@ -31,12 +30,11 @@ import { ReadTime } from "./read-time.ts";
 import type { ReadingOwner, ReadingParts, SharedReading } from "./reading-parts.ts";
 import type { RoundClient, Rounds } from "./rounds.ts";
 import type { RequestKind } from "./subscribe-path.ts";
+import { Unread } from "./unread.ts";
 import type { Uploads } from "./uploads.ts";
 
 /** In one turn of the intake: a gateway has more than a device. A larger packet is an upload. */
 const burstBytesMax = 512 * 1024;
-/** Each is an object, however few bytes it has. */
-const unreadsMax = 256;
 /** What stands in line when the transport is paused, but for a large message of WebSocket. */
 const aheadBytesMax = 2 * portionBytesMax;
 /** A window. */
@@ -66,14 +64,14 @@ export class Reading
   #mayHideAcks = false;
   #isPaused = false;
   /** The transport is paused while this is much, or may not be read. */
-  readonly #unread: Buffer[] = [];
-  /** So many of them, from the first on, hold whole PUBLISHes and nothing else. */
-  #sifted = 0;
+  readonly #unread = new Unread();
   #cost = 0;
   /** What aliases have stood for since the last charge. */
   #aliasedBytes = 0;
   /** Its acks, less its publishes. */
   #ackCredit = 0;
+  /** The mean of the last portion that had PUBLISHes. */
+  #messageBytes = 0;
   /** Of the last reads, where they have all ended within one packet. */
   #part: PacketPart | undefined;
   /** The size of that packet, if it is an upload. `free`: it has nothing to ask of the uploads. */
@@ -104,7 +102,7 @@ export class Reading
   }
 
   get isBehind(): boolean {
-    return this.#isPaused || this.#unread.length > 0 || this.isHolding;
+    return this.#isPaused || !this.#unread.isEmpty || this.isHolding;
   }
 
   /** A change of its filters is under way that no end of the connection shall overtake. */
@@ -122,7 +120,7 @@ export class Reading
 
   /** The next byte of the transport begins a packet. */
   get isBetweenPackets(): boolean {
-    return this.#unread.length === 0 && this.#parts.core.framing.isBetweenPackets;
+    return this.#unread.isEmpty && this.#parts.core.framing.isBetweenPackets;
   }
 
   /** Nothing more is to be read in this turn. */
@@ -190,7 +188,7 @@ export class Reading
 
   #awaitShare(line: Rounds | Intake | FilterLine, sizeBytes = 0): void {
     this.#awaited = line;
-    this.#sifted = 0;
+    this.#unread.siftAnew();
     line.wait(this, sizeBytes);
   }
 
@@ -222,13 +220,13 @@ export class Reading
     this.#awaited = undefined;
     this.#cost = 0;
     // Something in any case: between the two lines it would never be read.
-    this.#readUnread(Math.max(portionBytesMin, this.#shared.portions.allow(this.#unreadBytes())));
+    this.#readUnread(Math.max(portionBytesMin, this.#allow()));
   }
 
   takeBurst(): number {
-    this.#burstBytes = this.#isPaused ? burstBytesMax : this.#unreadBytes();
+    this.#burstBytes = this.#isPaused ? burstBytesMax : this.#unread.sizeBytes;
     this.#awaited = undefined;
-    this.#readUnread(this.#shared.portions.allow(this.#unreadBytes()));
+    this.#readUnread(this.#allow());
     return this.#burstBytes;
   }
 
@@ -277,7 +275,7 @@ export class Reading
     this.#takesRoom = true;
     if (uploads[step](this, sizeBytes)) return false;
     this.#awaited = uploads;
-    this.#sifted = 0;
+    this.#unread.siftAnew();
     return true;
   }
 
@@ -316,11 +314,11 @@ export class Reading
   take(bytes: Buffer): void {
     this.#time.arrive();
     if (bytes.length >= portionBytesMin) this.onReadable?.(true);
-    const waits = this.#unread.length > 0 || this.#isSpent() || this.#isInLine;
+    const waits = !this.#unread.isEmpty || this.#isSpent() || this.#isInLine;
     this.#mayHideAcks &&= waits || this.#isFillingUp();
     const readBytes = waits || this.#joinIntake(bytes) ? 0 : this.#readPortion(bytes);
     if (readBytes < bytes.length && !this.#owner.hasEnded()) {
-      this.#unread.push(Buffer.from(bytes.subarray(readBytes)));
+      this.#unread.add(bytes.subarray(readBytes));
     }
     this.#readAcksAhead();
     this.update();
@@ -331,17 +329,12 @@ export class Reading
     if (this.#awaited === undefined || this.#isFlood() || !this.#mayRead()) return;
     const session = this.#owner.accepted?.session;
     if (session?.durable !== false || session.unfinishedCount === 0) return;
-    const unread = this.#unread;
-    if (!this.#parts.core.framing.isBetweenPackets || this.#unreadBytes() > aheadBytesMax) {
+    if (!this.#parts.core.framing.isBetweenPackets || this.#unread.sizeBytes > aheadBytesMax) {
       this.#mayHideAcks = true;
       return;
     }
-    const { acks, publishes, rest, isBarred } = siftAcks(Buffer.concat(unread.slice(this.#sifted)));
+    const { acks, isBarred } = this.#unread.takeAcks();
     this.#mayHideAcks ||= isBarred;
-    if (acks.length + publishes.length === 0) return;
-    unread.length = this.#sifted;
-    if (publishes.length > 0) this.#sifted = unread.push(publishes);
-    if (rest.length > 0) unread.push(rest);
     // Also beyond a break: they have no place to wait in.
     for (let at = 0; at < acks.length;) at += this.#owner.read(acks.subarray(at));
   }
@@ -349,8 +342,12 @@ export class Reading
   #readPortion(bytes: Buffer): number {
     const { portions } = this.#shared;
     const passes = portions.isShort && bytes.length <= portionBytesMax && this.#passesLine(bytes);
-    const bytesMax = passes ? bytes.length : portions.allow(bytes.length);
+    const bytesMax = passes ? bytes.length : this.#allow(bytes.length);
     return bytesMax === 0 ? 0 : this.#read(bytes, bytesMax);
+  }
+
+  #allow(sentBytes = this.#unread.sizeBytes): number {
+    return this.#shared.portions.allow(sentBytes, this.#messageBytes);
   }
 
   /** No rate slows a login down, so none cuts it up. */
@@ -382,14 +379,14 @@ export class Reading
     // A hook may have let a SUBSCRIBE through meanwhile.
     this.holdNoMore();
     this.#isInLine = false;
-    for (const bytes of this.#unread.splice(0)) this.#owner.read(bytes);
+    for (const bytes of this.#unread.takeAll()) this.#owner.read(bytes);
     this.update();
   }
 
   /** What came with CONNECT is read before all else. REQUIRES: nobody changes it. */
   putBack(bytes: Buffer): void {
     this.#parts.traffic.notePaid(bytes.length);
-    this.#unread.unshift(bytes);
+    this.#unread.putBack(bytes);
   }
 
   closeBehindUnread(close: () => void): void {
@@ -413,6 +410,7 @@ export class Reading
     this.#time.end();
     intake.spend(sizeBytes);
     portions.count(messages);
+    if (messages > 0) this.#messageBytes = Math.floor(readBytes / messages);
     this.#ackCredit = Math.max(0, this.#ackCredit - messages);
     if (traffic.isLimited) this.#slowDown(traffic.charge(messages, sizeBytes, clock.elapsedMs()));
   }
@@ -458,11 +456,11 @@ export class Reading
     if (this.#owner.hasEnded()) return;
     const { core, output, transport, timers } = this.#parts;
     const { clock, counters, intake } = this.#shared;
-    if (this.#awaited === intake) intake.weigh(this, this.#unreadBytes());
+    if (this.#awaited === intake) intake.weigh(this, this.#unread.sizeBytes);
     const isLimited = this.#isTooFast || this.#isBlocked();
     if (this.#takesRoom && this.#upload === "unknown" && !isLimited) this.#endUpload();
     const mayRead = this.#mayRead();
-    const hasUnread = this.#unread.length > 0;
+    const hasUnread = !this.#unread.isEmpty;
     const isHeld = isLimited || this.#isInLine || (mayRead && hasUnread);
     if (isHeld) {
       core.pauseKeepAlive(clock.elapsedMs());
@@ -496,7 +494,7 @@ export class Reading
   end(): void {
     if (this.#isPaused) this.#parts.transport.resume();
     this.#isPaused = false;
-    this.#unread.length = 0;
+    this.#unread.takeAll();
     this.#endPart();
     if (this.#takesRoom) this.#endUpload();
     this.#leaveLines();
@@ -507,19 +505,15 @@ export class Reading
   /** Until then what follows in the transport joins what stands in line: it may be DISCONNECT. */
   #isMuch(): boolean {
     if (this.#isFlood() && (this.#isPaused || this.#time.isOverrun)) return true;
-    return this.#unread.length > unreadsMax || this.#unreadBytes() >= portionBytesMax;
+    return this.#unread.isMuch;
   }
 
   #isFlood(): boolean {
     return this.#awaited === this.#shared.floods;
   }
 
-  #unreadBytes(): number {
-    return this.#unread.reduce((sum, { length }) => sum + length, 0);
-  }
-
   #isAllRead(): boolean {
-    if (this.#unread.length > 0 || this.isHolding) return false;
+    if (!this.#unread.isEmpty || this.isHolding) return false;
     return !this.#parts.core.holdsBytesBehindConnect;
   }
 
@@ -545,11 +539,11 @@ export class Reading
     this.#isTurnPlanned = false;
     this.#cost = 0;
     if (this.#hasAcksOverdue()) return this.#readUnread(aheadBytesMax);
-    const shareBytes = this.#shared.portions.allow(this.#unreadBytes());
+    const shareBytes = this.#allow();
     this.#readUnread(shareBytes);
     // Acks bring more acks: a reader that left some of them here would never get out of the line.
     for (let bytes = shareBytes; bytes < portionBytesMax; bytes += portionBytesMin) {
-      if (this.#ackCredit === 0 || this.#unread.length === 0) return;
+      if (this.#ackCredit === 0 || this.#unread.isEmpty) return;
       this.#readUnread(portionBytesMin);
     }
   }
@@ -568,7 +562,7 @@ export class Reading
   readBeforeEnd(): void {
     if (this.isBehind) this.readAhead();
     if (!this.isReplicated && !this.isHolding) return;
-    for (let left = lastReadsMax; left > 0 && this.#unread.length > 0; left--) {
+    for (let left = lastReadsMax; left > 0 && !this.#unread.isEmpty; left--) {
       this.holdNoMore();
       this.readAhead();
     }
@@ -583,12 +577,12 @@ export class Reading
     let left = bytesMax;
     while (left > 0 && !this.#isSpent() && this.#awaited === undefined && this.#mayRead()) {
       // It stays in its place meanwhile: what the transport brings must come behind it.
-      const bytes = unread[0];
+      const bytes = unread.first;
       if (bytes === undefined || this.#joinIntake(bytes)) break;
       const readBytes = this.#read(bytes, left);
       left -= readBytes;
-      if (readBytes === bytes.length || this.#owner.hasEnded()) unread.shift();
-      else unread[0] = bytes.subarray(readBytes);
+      const isDone = readBytes === bytes.length || this.#owner.hasEnded();
+      unread.advance(isDone ? undefined : bytes.subarray(readBytes));
     }
     this.#readAcksAhead();
     const close = this.#close;

@@ -201,6 +201,16 @@ test("a publisher is read in smaller portions beside a session that catches up, 
   expect(received()).toEqual(numbers(2_500));
 });
 
+test.each([
+  [1, 4],
+  [100, 12.5],
+  [1000, 32],
+])("in a long line messages of %i bytes get a share of %d KiB", (messageBytes, shareKib) => {
+  const portions = new Portions(new SimClock(), { portionsCut: 0 }, () => 1);
+  for (const _ of numbers(20)) portions.wait({ takeTurn: () => undefined });
+  expect(portions.allow(1024 * 1024, messageBytes) / 1024).toBe(shareKib);
+});
+
 test("the keep alive stands still while a large message is read in portions", async () => {
   const { world, say, received } = await start();
   world.store.recover();
