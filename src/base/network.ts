@@ -76,7 +76,7 @@ export interface ByteConnection {
   readonly unsentBytes: number;
   /** What the network has taken so far, also of a write that is not finished. Not cheap. */
   readonly takenBytes?: number;
-  /** What waits of a write is the caller's memory itself. TLS has an encrypted copy. */
+  /** What waits of a write is the caller's memory itself. TLS has an encrypted copy of a piece. */
   readonly writesInPlace?: boolean;
   /**
    * Queues bytes in order. They belong to the connection, unless `unsentBytes` is 0 after the call:

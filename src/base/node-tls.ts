@@ -9,6 +9,7 @@ import { toError } from "./errors.ts";
 import { networkErrors, type PeerCertificate, type TlsMaterial, type TlsRules } from "./network.ts";
 import { endsOf } from "./node-connection.ts";
 import { Hellos } from "./node-hellos.ts";
+import { writeInPieces } from "./node-tls-pieces.ts";
 import { Strangers } from "./node-tls-strangers.ts";
 
 export type Handshake = {
@@ -66,6 +67,7 @@ export class TlsDoor {
           socket.once("close", () => handshake?.failed("a flood of key updates")).destroy();
           this.#strangers.hold();
         });
+        writeInPieces(socket);
         handshake?.done(socket, certificateOf(socket));
       }
     });
