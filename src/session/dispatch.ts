@@ -20,7 +20,7 @@ import type {
   TtvRef,
   TtvRun,
 } from "../store/index.ts";
-import type { MessageRun, SessionLink, Subscription } from "./api.ts";
+import type { MessageRun, Subscription } from "./api.ts";
 import { BacklogTrim, type Return } from "./backlog-trim.ts";
 import { hasRoomForRetained, sourceOfRetained } from "./bodies.ts";
 import type { SessionContext } from "./context.ts";
@@ -32,7 +32,6 @@ import {
   isExpired,
 } from "./core/choose.ts";
 import type { InFlight } from "./core/in-flight.ts";
-import type { Outbound } from "./core/outbound.ts";
 import { runIdentifiersMax } from "./core/plain-sender.ts";
 import {
   type CursorRecord,
@@ -40,37 +39,11 @@ import {
   nowhere,
   type RetainedRef,
 } from "./core/records.ts";
-import type { Reservation } from "./core/reservation.ts";
+import type { DispatchParts } from "./dispatch-parts.ts";
 import { Pump } from "./pump.ts";
 import { Resends } from "./resends.ts";
-import type { RetainedJobs } from "./retained-jobs.ts";
 import { dropQos0 } from "./sending.ts";
 import { type Unstored, UnstoredLines } from "./unstored-lines.ts";
-
-/** The session, as its dispatch sees it. */
-export interface DispatchHost {
-  readonly clientId: string;
-  /** What the session reads with now. */
-  filters(): SubscriberFilter<Subscription>[];
-  /** The one in effect. */
-  subscription(filter: string): Subscription | undefined;
-  /** Owed messages have had the free slots, and new ones are next. */
-  beginTurn(): void;
-  /** Slots may have become free. */
-  freed(): void;
-  /** Records have changed. `urgent`: sending waits for them. */
-  changed(urgent: boolean): void;
-  /** The reservation wants a new record. */
-  renew(): void;
-}
-
-export type DispatchParts = {
-  readonly host: DispatchHost;
-  readonly link: SessionLink;
-  readonly outbound: Outbound;
-  readonly reservation: Reservation;
-  readonly jobs: RetainedJobs;
-};
 
 export class Dispatch implements SubscriberPort<Subscription> {
   readonly #context: SessionContext;
@@ -290,16 +263,17 @@ export class Dispatch implements SubscriberPort<Subscription> {
   offerRun(run: TtvRun, matches: readonly Subscription[]): number | "full" {
     const { host, link, outbound, jobs, reservation } = this.#parts;
     if (this.#state === "stopped" || this.#recovered?.size || !jobs.isIdle) return 0;
-    if (run.retain || hasAnyExpired(run, this.#context.clock)) return 0;
+    const { shard } = run.ref;
+    if (run.retain || this.#unstored?.has(shard)) return 0;
     if (matches.some(({ noLocal }) => noLocal) && run.hasAnyOf(host.clientId)) return 0;
+    if (hasAnyExpired(run, this.#context.clock)) return this.#passExpired(run, matches);
     const choice = chooseDelivery(
       { publisher: "", qos: run.qos, retain: false },
       matches,
       host.clientId,
     );
     if (choice === undefined || choice.qos === 2) return 0;
-    const { shard } = run.ref;
-    if (choice.identifiers.length > runIdentifiersMax || this.#unstored?.has(shard)) return 0;
+    if (choice.identifiers.length > runIdentifiersMax) return 0;
     const lastUs = run.timeUs(run.count - 1);
     const dup = choice.owed && reservation.inDoubt(shard, run.timeUs(0));
     if (dup && (choice.qos === 0 || !reservation.inDoubt(shard, lastUs))) return 0;
@@ -323,6 +297,18 @@ export class Dispatch implements SubscriberPort<Subscription> {
     }
     this.renewIfWanted();
     return taken;
+  }
+
+  /** Those at its front, and how many they are. */
+  #passExpired(run: TtvRun, matches: readonly Subscription[]): number {
+    const nowUs = this.#context.clock.wallUs();
+    let count = 0;
+    while (count < run.count && run.expiryUs(count) <= nowUs) count++;
+    if (count === 0) return 0;
+    this.#context.counters.expiredDropped += count;
+    this.#cursor.set(run.ref.shard, run.timeUs(count - 1));
+    this.#pass(matches);
+    return count;
   }
 
   moved(shard: number, positionUs: number): void {

@@ -38,7 +38,8 @@ import {
   type SubscriptionRecord,
 } from "./core/records.ts";
 import type { Reservation } from "./core/reservation.ts";
-import { Dispatch, type DispatchHost } from "./dispatch.ts";
+import { Dispatch } from "./dispatch.ts";
+import type { DispatchHost } from "./dispatch-parts.ts";
 import { DurableSubscriptions, readerOf, type SubscriptionsHost } from "./durable-subscriptions.ts";
 import { sessionErrors } from "./errors.ts";
 import { SharedMember, sharedTopicFilter } from "./groups/member.ts";
@@ -509,9 +510,8 @@ export class DurableSession implements Session, LiveTarget, Checkpointed, Connec
   }
 
   #restore({ ids, jobs, inFlight }: StoredSession): void {
-    const exact = ids?.exact ?? false;
     for (const job of jobs) this.#jobs.restore(job);
-    for (const entry of entriesOf(inFlight, exact)) {
+    for (const entry of entriesOf(inFlight, ids?.exact ?? false)) {
       this.#outbound.restore(entry);
       const { source } = entry;
       if (source.kind !== "log") {

@@ -12,7 +12,7 @@ import type { IdsRecord } from "./records.ts";
 
 /** Largest number of ids reserved at a time: a quarter of all, so that ends do not wrap into it. */
 const reservedMax = 16_384;
-/** Smallest: small windows still take ids quickly. */
+/** Smallest. It grows to as many as the connection has taken: small windows may be fast too. */
 const reservedMin = 256;
 /** In windows: a renewal is a synced write, so it must be rare at full speed. */
 const reservedWindows = 16;
@@ -33,7 +33,8 @@ export type Horizon = { readonly tail: Times; readonly wallUs: number };
 export class Reservation {
   readonly ids: PacketIds;
   readonly #sentAheadUs: number;
-  readonly #size: number;
+  readonly #start: number;
+  #size: number;
   /** Durable: a message at or below may be sent. */
   #sentUntil = noTimes;
   /** From owners that ended without notice. */
@@ -50,6 +51,7 @@ export class Reservation {
     const last = stored ?? newIds;
     const start = last.exact ? last.next : last.reservedEnd;
     this.ids = new PacketIds(start, start);
+    this.#start = start;
     this.#reservedEnd = start;
     this.#doubtUntil = doubtBehind(last);
   }
@@ -118,6 +120,7 @@ export class Reservation {
       sentUntil.set(shard, Math.max(ahead, this.#sentUntil.get(shard) ?? 0));
     }
     const next = this.ids.next;
+    this.#size = Math.min(reservedMax, Math.max(this.#size, next - this.#start));
     const reservedEnd = Math.max(this.#reservedEnd, next + this.#size);
     return { exact: false, next, reservedEnd, sentUntil, doubtUntil: this.#doubt(cursor) };
   }
