@@ -140,6 +140,15 @@ export class Reading
     if (this.#owner.accepted?.isBlocked) this.#cost += costs.held;
   }
 
+  get aliasRoomBytes(): number {
+    return this.#parts.traffic.bytesMax - this.#aliasedBytes;
+  }
+
+  spendAliased(sizeBytes: number): void {
+    this.#aliasedBytes += sizeBytes;
+    this.#cost += sizeBytes;
+  }
+
   /** The time, from which on it is charged. */
   markMs(): number {
     return this.#time.begin();
@@ -148,7 +157,7 @@ export class Reading
   /** Asked behind a packet, a run, or a topic of a run. */
   wantsBreak(): boolean {
     this.#time.step();
-    return this.#isSpent() || this.#aliasedBytes >= this.#parts.traffic.bytesMax;
+    return this.#isSpent() || this.aliasRoomBytes <= 0;
   }
 
   /** Where they have blocked the client, the portion ends with them. */
@@ -476,7 +485,9 @@ export class Reading
     // Left spent, it would put off its next read: a DISCONNECT, to a turn whose share it is not in.
     if (mayGoOn || mayClose || this.#cost >= costs.max) this.#planTurn();
     if ((mayRead && (hasUnread || !this.isHolding)) || this.#isInLine) this.onReadable?.();
-    const isMuch = this.#isMuch();
+    // Until then what follows in the transport joins what stands in line: it may be DISCONNECT.
+    const isOverrun = this.#isFlood() && (this.#isPaused || this.#time.isOverrun);
+    const isMuch = isOverrun || this.#unread.isMuch;
     this.#mayHideAcks ||= isMuch || this.#isFlood();
     const isPaused = !mayRead || isMuch;
     if (isPaused === this.#isPaused) return;
@@ -500,12 +511,6 @@ export class Reading
     this.#leaveLines();
     if (this.#close !== undefined) this.#planTurn();
     this.onReadable?.();
-  }
-
-  /** Until then what follows in the transport joins what stands in line: it may be DISCONNECT. */
-  #isMuch(): boolean {
-    if (this.#isFlood() && (this.#isPaused || this.#time.isOverrun)) return true;
-    return this.#unread.isMuch;
   }
 
   #isFlood(): boolean {

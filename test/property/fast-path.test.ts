@@ -18,6 +18,8 @@ type Sent = {
   readonly dup: boolean;
   /** Of MQTT 5 publishers. */
   readonly properties: Properties;
+  /** 0: none. The topic is left out where the alias stands for it already. */
+  readonly alias: number;
   readonly sizeBytes: number;
 };
 
@@ -52,6 +54,7 @@ const plain = fc.record({
     { payloadFormat: 1, messageExpiryS: 1, contentType: "c" },
     { topicAlias: 1 },
   ),
+  alias: fc.constantFrom(0, 0, 0, 2, 2, 3),
   sizeBytes: fc.constantFrom(0, 3, 3, 3, 200),
 });
 /** Repeats, so that there are runs. */
@@ -106,14 +109,20 @@ async function play(steps: readonly Step[], { hasHooks, storeQos0 }: Manner): Pr
     v4: await world.connect("v4", { level: 4, cleanStart: true }),
     v5: await world.connect("v5", { properties }),
     named: await world.connect("named"),
+    aliased: await world.connect("aliased", { properties: { topicAliasMaximum: 2 } }),
     shared: await world.connect("shared"),
     durable: await world.connect("durable", { properties: { sessionExpiryS: 100 } }),
+    keeping: await world.connect("keeping", {
+      properties: { sessionExpiryS: 100, topicAliasMaximum: 2 },
+    }),
     quiet: await world.connect("quiet", { level: 4, cleanStart: false }),
     small: await world.connect("small", { properties: { maximumPacketSize: 100 } }),
   };
   clients.v4?.subscribe("a/+");
   clients.v5?.say(subscribing(["a/1", "+/+", "+"], { qos: 2 }, 1));
   clients.named?.say(subscribing(["a/#"], {}, 1, { subscriptionIdentifiers: [7] }));
+  clients.keeping?.subscribe("kept");
+  clients.aliased?.subscribe("a/+", { qos: 0 });
   clients.shared?.subscribe("$share/g/a/1");
   clients.durable?.subscribe("kept", { qos: 2 });
   clients.durable?.say(subscribing(["a/2"], { qos: 0 }, 2, { subscriptionIdentifiers: [8] }));
@@ -128,13 +137,18 @@ async function play(steps: readonly Step[], { hasHooks, storeQos0 }: Manner): Pr
   }
   await world.advance();
   let packetId = 1;
+  const aliased = new Map<string, string>();
   const answer = answering(["v4", "v5", "named", "shared", "durable"].map((name) => clients[name]));
   for (const [number, { from, acks, sent }] of steps.entries()) {
     const publisher = clients[`p${from}`] as RawMqtt;
     answer(acks);
     const packets = sent.map((one, index) => {
-      const { topic, qos, retain, sizeBytes } = one;
-      const properties = publishers[from]?.level === 5 ? one.properties : {};
+      const { qos, retain, alias, sizeBytes } = one;
+      const isV5 = publishers[from]?.level === 5;
+      const hasAlias = isV5 && alias > 0;
+      const properties = { ...(isV5 && one.properties), ...(hasAlias && { topicAlias: alias }) };
+      const topic = hasAlias && aliased.get(`${from} ${alias}`) === one.topic ? "" : one.topic;
+      if (hasAlias) aliased.set(`${from} ${alias}`, one.topic);
       return publishing(topic, `${number}.${index}${"x".repeat(sizeBytes)}`, {
         ...{ qos, retain, dup: one.dup && qos > 0 },
         ...{ id: qos === 0 ? 0 : packetId++, properties },

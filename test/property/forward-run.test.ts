@@ -18,7 +18,7 @@ const versions = fc.constantFrom<MqttVersion>(4, 5);
 /** Around the sizes at which a length takes one byte more. */
 const sizes = fc.oneof(fc.nat(4), fc.integer({ min: 105, max: 130 }), fc.constant(16_370));
 const message = fc.record({
-  topic: fc.constantFrom("t", "a/ä/longer"),
+  topic: fc.constantFrom("t", "u", "a/ä/longer"),
   payloadBytes: sizes,
   propertyBytes: fc.option(sizes, { freq: 2 }),
   packetId: fc.integer({ min: 1, max: 65_535 }),
@@ -35,12 +35,18 @@ const runs = fc.record({
     { qos: 0, dup: false },
   ),
   subscriptionIds: fc.array(fc.integer({ min: 1, max: 0xfffffff }), { maxLength: 2 }),
+  aliased: fc.subarray(["t", "u", "a/ä/longer"]),
 });
 
 test("the frames of a run go out as each would by itself, in any form", async () => {
   const forward = new RunForward();
   await fc.assert(
-    fc.property(runs, ({ messages, from, qosMin, expires, to, manner, subscriptionIds }) => {
+    fc.property(runs, (drawn) => {
+      const { messages, from, qosMin, expires, to, manner, subscriptionIds, aliased } = drawn;
+      const find = (topic: string) => {
+        const alias = 300 * (aliased.indexOf(topic) + 1);
+        return to === 5 && alias > 0 ? { alias, sendTopic: false } : undefined;
+      };
       const qos = Math.max(qosMin, manner.qos) as Qos;
       const isExpiring = expires && from === 5;
       const expiry = isExpiring ? { messageExpiryS: 0x01020304 } : {};
@@ -66,7 +72,7 @@ test("the frames of a run go out as each would by itself, in any form", async ()
       expect(StoredRun.firstTopicByte(stored)).toBe(Buffer.from(messages[0]!.topic)[0]);
       run.fill(stored, frames.length, from);
       const packetIds = Uint16Array.from(messages, ({ packetId }) => packetId);
-      forward.plan(run, frames.length, to, { packetIds, ...manner, subscriptionIds });
+      forward.plan(run, frames.length, to, { packetIds, ...manner, subscriptionIds }, { find });
       const out = Buffer.alloc(5 + forward.sizeBytes);
       forward.write(run, { packetIds, ...manner, subscriptionIds }, out, 5, nowUs);
       const each = frames.map((bytes, n) =>
@@ -78,6 +84,7 @@ test("the frames of a run go out as each would by itself, in any form", async ()
             retain: false,
             packetId: packetIds[n]!,
             subscriptionIds,
+            topicAlias: find(messages[n]!.topic),
             remainingExpiryS: isExpiring ? n : undefined,
           },
         ),

@@ -5,7 +5,9 @@
 // Otherwise each gets a new head and its properties, between copies of its topic and its payload.
 
 import { assert, ByteSource, viewOf } from "../../base/index.ts";
+import type { ForwardOptions } from "./forward.ts";
 import type { MqttVersion } from "./packets.ts";
+import { aliasPropertyBytes } from "./publish-properties.ts";
 import { type RunExpiry, remainingExpiryS } from "./run-expiry.ts";
 import type { FrameRun, RunOptions } from "./stored-run.ts";
 import { putVarint, varintSize } from "./writer.ts";
@@ -13,6 +15,10 @@ import { putVarint, varintSize } from "./writer.ts";
 const publishFirst = 0x30;
 const dupFlag = 0x08;
 const subscriptionIdentifierId = 0x0b;
+const topicAliasId = 0x23;
+
+/** Of a receiver. */
+type Aliases = { find(topic: string): ForwardOptions["topicAlias"] };
 
 /** Scratch: it holds one run at a time, from `plan` to `write`. */
 export class RunForward {
@@ -27,32 +33,62 @@ export class RunForward {
   #idBytes = 0;
   /** Properties that each frame gets. */
   #addedBytes = 0;
+  /** By frame, where `#hasAliases`; 0: it keeps its topic. */
+  readonly #aliases: number[] = [];
+  #hasAliases = false;
   /** Of the frame at hand: where its parts begin, and lengths as it goes out. */
   #bodyStart = 0;
   #propertiesStart = 0;
   #payloadStart = 0;
   #propertiesLength = 0;
   #remaining = 0;
+  #alias = 0;
 
-  /** The first `count` frames, in the form of `version`. */
-  plan(run: FrameRun, count: number, version: MqttVersion, options: RunOptions): void {
+  /** The first `count` frames, in the form of `version`. False where one would set an alias. */
+  plan(
+    run: FrameRun,
+    count: number,
+    version: MqttVersion,
+    options: RunOptions,
+    aliases?: Aliases,
+  ): boolean {
     this.#count = count;
+    this.#hasAliases = false;
+    if (aliases !== undefined && !this.#findAliases(run, aliases)) return false;
     this.#version = version;
     this.#idBytes = 2 * options.qos;
     this.#addedBytes = 0;
     if (version === 5) {
       for (const id of options.subscriptionIds) this.#addedBytes += 1 + varintSize(id);
     }
-    this.#isAsItIs = version === run.version && options.qos === run.qos && this.#addedBytes === 0;
+    const addsNothing = this.#addedBytes === 0 && !this.#hasAliases;
+    this.#isAsItIs = version === run.version && options.qos === run.qos && addsNothing;
     this.sizeBytes = this.#isAsItIs ? (run.starts[count] as number) - run.start : 0;
     this.frameBytesMax = this.#isAsItIs ? run.frameBytesMax : 0;
-    if (this.#isAsItIs) return;
+    if (this.#isAsItIs) return true;
     for (let index = 0; index < count; index++) {
       this.#locate(run, index);
       const frameBytes = 1 + varintSize(this.#remaining) + this.#remaining;
       this.sizeBytes += frameBytes;
       this.frameBytesMax = Math.max(this.frameBytesMax, frameBytes);
     }
+    return true;
+  }
+
+  #findAliases({ bytes, starts, idOffsets }: FrameRun, aliases: Aliases): boolean {
+    let [lastStart, lastEnd, alias] = [0, 0, 0];
+    for (let index = 0; index < this.#count; index++) {
+      const start = bodyStartOf(bytes, starts[index] as number) + 2;
+      const end = idOffsets[index] as number;
+      if (end - start !== lastEnd - lastStart || !isRepeated(bytes, lastStart, start, end)) {
+        const use = aliases.find(bytes.toString("utf8", start, end));
+        if (use?.sendTopic) return false;
+        [lastStart, lastEnd, alias] = [start, end, use?.alias ?? 0];
+        this.#hasAliases ||= alias > 0;
+      }
+      this.#aliases[index] = alias;
+    }
+    return true;
   }
 
   /** REQUIRES: what `plan` was given, room for `sizeBytes`, and `wallUs` where they expire. */
@@ -96,13 +132,18 @@ export class RunForward {
       this.#locate(run, index);
       target[at] = first;
       at = putVarint(target, at + 1, this.#remaining);
-      copy(this.#bodyStart, run.idOffsets[index] as number);
+      if (this.#alias === 0) copy(this.#bodyStart, run.idOffsets[index] as number);
+      else at = target.writeUInt16BE(0, at);
       if (options.qos === 1) at = target.writeUInt16BE(options.packetIds[index] as number, at);
       if (this.#version === 5) {
         at = putVarint(target, at, this.#propertiesLength);
         const start = (run.starts[index] as number) + at - this.#propertiesStart;
         copy(this.#propertiesStart, this.#payloadStart);
         if (run.expiry !== undefined) this.#patchExpiry(run.expiry, index, target, start);
+        if (this.#alias > 0) {
+          target[at] = topicAliasId;
+          at = target.writeUInt16BE(this.#alias, at + 1);
+        }
         for (const id of options.subscriptionIds) {
           target[at] = subscriptionIdentifierId;
           at = putVarint(target, at + 1, id);
@@ -125,12 +166,11 @@ export class RunForward {
   }
 
   #locate({ bytes, starts, idOffsets, qos, version }: FrameRun, index: number): void {
-    let at = (starts[index] as number) + 1;
-    while ((bytes[at] as number) >= 0x80) at++;
-    this.#bodyStart = at + 1;
+    this.#bodyStart = bodyStartOf(bytes, starts[index] as number);
+    this.#alias = this.#hasAliases ? (this.#aliases[index] as number) : 0;
     const topicEnd = idOffsets[index] as number;
-    const headBytes = topicEnd - this.#bodyStart + this.#idBytes;
-    at = qos === 0 ? topicEnd : topicEnd + 2;
+    const headBytes = (this.#alias === 0 ? topicEnd - this.#bodyStart : 2) + this.#idBytes;
+    let at = qos === 0 ? topicEnd : topicEnd + 2;
     let ownBytes = 0;
     for (let shift = 0, more = version === 5; more; shift += 7) {
       const byte = bytes[at++] as number;
@@ -139,12 +179,27 @@ export class RunForward {
     }
     this.#propertiesStart = at;
     this.#payloadStart = at + ownBytes;
-    const length = ownBytes + this.#addedBytes;
+    const length = ownBytes + this.#addedBytes + (this.#alias === 0 ? 0 : aliasPropertyBytes);
     this.#propertiesLength = length;
     const propertiesBytes = this.#version === 5 ? varintSize(length) + length : 0;
     const payloadBytes = (starts[index + 1] as number) - this.#payloadStart;
     this.#remaining = headBytes + propertiesBytes + payloadBytes;
   }
+}
+
+function bodyStartOf(bytes: Buffer, start: number): number {
+  let at = start + 1;
+  while ((bytes[at] as number) >= 0x80) at++;
+  return at + 1;
+}
+
+/** Whether what lies from `start` to `end` lies at `before` too. */
+function isRepeated(bytes: Buffer, before: number, start: number, end: number): boolean {
+  // From the end: topics of one publisher differ there.
+  for (let at = end - 1; at >= start; at--) {
+    if (bytes[at] !== bytes[before + at - start]) return false;
+  }
+  return true;
 }
 
 function firstByteOf({ qos, dup }: RunOptions): number {

@@ -62,7 +62,7 @@ export function skimPublishProperties(
   }
 }
 
-/** Scratch of `locateExpiry`. */
+/** Scratch of `skimAt`. */
 const skimmed: PublishProperties = {
   messageExpiryS: 0,
   expiryOffset: 0,
@@ -81,23 +81,38 @@ export function locateExpiry(
   end: number,
   context: DecodeContext,
 ): number | undefined {
+  const isPlain = skimAt(bytes, offset, end, context) && skimmed.aliasOffset === 0;
+  return isPlain ? skimmed.expiryOffset : undefined;
+}
+
+/** The same of the identifier in front of the alias; 0 also where they are not sound. */
+export function locateAlias(
+  bytes: Buffer,
+  offset: number,
+  end: number,
+  context: DecodeContext,
+): number {
+  return skimAt(bytes, offset, end, context) ? skimmed.aliasOffset : 0;
+}
+
+function skimAt(bytes: Buffer, offset: number, end: number, context: DecodeContext): boolean {
   let start = offset + 1;
   let length = bytes[offset] as number;
   if (length >= 0x80) {
     const high = bytes[start++] ?? 0;
     // Three bytes of length, or two where one would do.
-    if (high >= 0x80 || high === 0) return undefined;
+    if (high >= 0x80 || high === 0) return false;
     length = (length & 0x7f) | (high << 7);
   }
-  if (start + length > end) return undefined;
+  if (start + length > end) return false;
   skimmed.expiryOffset = 0;
   skimmed.aliasOffset = 0;
   try {
     skimPublishProperties(bytes, start, start + length, context, skimmed);
   } catch {
-    return undefined; // `PublishReader` finds the same fault, and tells it
+    return false; // `PublishReader` finds the same fault, and tells it
   }
-  return skimmed.aliasOffset === 0 ? skimmed.expiryOffset : undefined;
+  return true;
 }
 
 const singleIds =

@@ -12,6 +12,10 @@ export class InboundAliases {
     this.#aliasMax = aliasMax;
   }
 
+  topicOf(alias: number): string | undefined {
+    return this.#topics.get(alias);
+  }
+
   /**
    * The topic that a PUBLISH means by `alias`; a topic in it sets the alias anew.
    * @throws MQTT_TOPIC_ALIAS_INVALID (0x94), MQTT_PROTOCOL_ERROR for one that was never set.

@@ -142,13 +142,13 @@ export class PacketSender {
   }
 
   /**
-   * Sends the first `count` frames of a run, in the peer's form. False, and nothing is sent, where its
-   * aliases or packet size ask for each by itself. REQUIRES: `wallUs` where they expire.
+   * Sends the first `count` frames of a run, in the peer's form. False, and nothing is sent, where a
+   * new alias or its packet size ask for each by itself. REQUIRES: `wallUs` where they expire.
    */
   sendRun(run: FrameRun, count: number, options: RunOptions, wallUs?: number): boolean {
     const { version, maxPacketSize } = this.#limits;
-    if (!this.#open || this.#aliases.enabled) return false;
-    runForward.plan(run, count, version, options);
+    const aliases = this.#aliases.enabled ? this.#aliases : undefined;
+    if (!this.#open || !runForward.plan(run, count, version, options, aliases)) return false;
     if (runForward.frameBytesMax > maxPacketSize) return false;
     const at = this.#output.reserve(runForward.sizeBytes);
     try {

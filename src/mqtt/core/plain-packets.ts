@@ -2,6 +2,7 @@
 // bare acks of QoS 2, before they are decoded one by one. It decides nothing: what the owner does not
 // want as a run, and what is not plain, goes the way of every packet.
 
+import { AliasedFrames, type AliasedTopics } from "../codec/aliased-frames.ts";
 import type { DecodeContext } from "../codec/decode-context.ts";
 import { packetTypes, type Qos } from "../codec/packets.ts";
 import type { InboundPublish } from "../codec/publish-frame.ts";
@@ -33,6 +34,8 @@ const puback = 0x40;
 const ackBytes = 4;
 /** Shared by all connections: a run lives as long as a call. */
 const pubacks = new PubackRun();
+/** Likewise. It is taken out while it is in use, over several calls of the owner. */
+let spareFrames: AliasedFrames | undefined;
 
 export class PlainPackets {
   readonly #reader: RunReader;
@@ -48,10 +51,16 @@ export class PlainPackets {
   }
 
   /** Returns as `FrameSink.onMany` does: `offset` when the next packet is not one of these. */
-  take(bytes: Buffer, offset: number, sizeBytesMax: number): number {
+  take(bytes: Buffer, offset: number, sizeBytesMax: number, aliases?: AliasedTopics): number {
     const first = bytes[offset] as number;
     if (first === puback) return this.#takeAcks(bytes, offset);
-    if (isPlainPublish(first)) return this.#takeRun(bytes, offset, sizeBytesMax);
+    if (isPlainPublish(first)) {
+      if (!this.#takesRuns(first)) return offset;
+      if (aliases === undefined || !lacksTopic(bytes, offset)) {
+        return this.#takeRun(bytes, offset, sizeBytesMax);
+      }
+      return this.#takeAliased(bytes, offset, sizeBytesMax, aliases);
+    }
     const { pubrec, pubrel, pubcomp } = ackFirst;
     const isOfQos2 = first === pubrec || first === pubrel || first === pubcomp;
     return isOfQos2 ? this.#takeQos2Ack(bytes, offset) : offset;
@@ -100,11 +109,37 @@ export class PlainPackets {
     return end;
   }
 
+  #takesRuns(firstByte: number): boolean {
+    const qos = plainQosOf(firstByte);
+    if (this.#events.onPublishRun === undefined || !this.#owner.mayTakeRun(qos)) return false;
+    return this.#events.takesRuns?.(qos) !== false;
+  }
+
+  /** As many runs as they are with their topics in full. */
+  #takeAliased(bytes: Buffer, offset: number, sizeBytesMax: number, topics: AliasedTopics): number {
+    const frames = spareFrames ?? new AliasedFrames();
+    spareFrames = undefined;
+    const { admission } = this.#events;
+    const roomBytes = admission?.aliasRoomBytes ?? Number.POSITIVE_INFINITY;
+    const limits = { frameBytesMax: sizeBytesMax, sizeBytesMax: roomBytes };
+    const expanded = frames.expand(bytes, offset, limits, this.#owner.context, topics);
+    let [at, sourceAt, goesOn] = [0, offset, true];
+    while (goesOn && at < expanded.length) {
+      if (at > 0 && !this.#takesRuns(expanded[at] as number)) break;
+      const behind = this.#takeRun(expanded, at, sizeBytesMax);
+      if (behind === at) break;
+      const end = Math.abs(behind);
+      const sourceEnd = frames.sourceOf(end);
+      admission?.spendAliased(Math.max(0, end - at - (sourceEnd - sourceAt)));
+      goesOn = behind > 0 && this.#events.wantsBreak?.() !== true;
+      [at, sourceAt] = [end, sourceEnd];
+    }
+    spareFrames = frames;
+    return goesOn ? sourceAt : -sourceAt;
+  }
+
   #takeRun(bytes: Buffer, offset: number, sizeBytesMax: number): number {
     const events = this.#events;
-    const qos = plainQosOf(bytes[offset] as number);
-    if (events.onPublishRun === undefined || !this.#owner.mayTakeRun(qos)) return offset;
-    if (events.takesRuns?.(qos) === false) return offset;
     const run = this.#reader.read(bytes, offset, sizeBytesMax, this.#owner.context, this.#last);
     if (run === undefined) return offset;
     this.#reader.extend(run, sizeBytesMax, this.#owner.context, events);
@@ -114,7 +149,7 @@ export class PlainPackets {
     this.#last = run.topicAt(run.count - 1);
     this.#owner.heard();
     const { end } = run;
-    if (events.onPublishRun(run)) return events.wantsBreak?.() === true ? -end : end;
+    if (events.onPublishRun?.(run)) return events.wantsBreak?.() === true ? -end : end;
     this.#isInRun = true;
     const behind = this.#eachOf(run);
     this.#isInRun = false;
@@ -130,4 +165,9 @@ export class PlainPackets {
     }
     return run.end;
   }
+}
+
+function lacksTopic(bytes: Buffer, offset: number): boolean {
+  const bodyStart = offset + ((bytes[offset + 1] as number) < 0x80 ? 2 : 3);
+  return bytes[bodyStart] === 0 && bytes[bodyStart + 1] === 0;
 }

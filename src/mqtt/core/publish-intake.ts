@@ -11,18 +11,18 @@ import type { ReceiveQuota } from "./receive-quota.ts";
 import type { ServerConnectionSettings } from "./server-types.ts";
 
 export class PublishIntake {
+  readonly aliases: InboundAliases;
   readonly #settings: ServerConnectionSettings;
   readonly #context: DecodeContext;
   readonly #quota: ReceiveQuota;
   readonly #reader: PublishReader;
-  readonly #aliases: InboundAliases;
 
   constructor(settings: ServerConnectionSettings, context: DecodeContext, quota: ReceiveQuota) {
     this.#settings = settings;
     this.#context = context;
     this.#quota = quota;
     this.#reader = new PublishReader(context);
-    this.#aliases = new InboundAliases(settings.topicAliasMaximum);
+    this.aliases = new InboundAliases(settings.topicAliasMaximum);
   }
 
   /**
@@ -46,7 +46,7 @@ export class PublishIntake {
   }
 
   #resolve({ topicAlias, topic, topicLength: sizeBytes }: InboundPublish): string {
-    const resolved = this.#aliases.resolve(topicAlias, topic);
+    const resolved = this.aliases.resolve(topicAlias, topic);
     const sizeBytesMax = this.#settings.aliasedTopicBytesMax;
     if (sizeBytes <= sizeBytesMax) return resolved;
     const reasonCode = reason.quotaExceeded;

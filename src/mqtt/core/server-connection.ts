@@ -352,7 +352,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
 
   onMany(bytes: Buffer, offset: number): number {
     if (this.#state !== "connected") return offset;
-    return this.#plain.take(bytes, offset, this.#framer.sizeBytesMax);
+    return this.#plain.take(bytes, offset, this.#framer.sizeBytesMax, this.#intake?.aliases);
   }
 
   onFault(error: CodedError): void {

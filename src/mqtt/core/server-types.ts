@@ -113,6 +113,10 @@ export interface PacketAdmission {
   admit(publish: InboundPublish): boolean;
   /** How many, from the first on. `admit` is asked only where it is 0, of the first. */
   admitRun(run: PublishRun): number;
+  /** What aliases may still stand for before a break. */
+  readonly aliasRoomBytes: number;
+  /** Behind a run whose frames came with aliases: it has had so many bytes more than they. */
+  spendAliased(sizeBytes: number): void;
   /** A SUBSCRIBE or UNSUBSCRIBE, before it is decoded. */
   admitFilters(kind: "subscribe" | "unsubscribe", sizeBytes: number): boolean;
   /** Any other packet but an ack. */
