@@ -161,7 +161,8 @@ async function play(steps: readonly Step[], { hasHooks, storeQos0 }: Manner): Pr
   for (const [name, client] of Object.entries(clients)) {
     const told = client.take();
     const packets = client.packets.slice(-told.length);
-    const lines = told.map((line, index) => `${line} ${propertiesOf(packets[index])}`);
+    const topics = new Map<number, string>();
+    const lines = told.map((line, index) => describe(line, packets[index], topics));
     const isPublish = (line: string): boolean => line.startsWith("publish ");
     const isAcked = (line: string): boolean => / q[12] /.test(line);
     const publishes = lines.filter(isPublish);
@@ -180,8 +181,15 @@ async function play(steps: readonly Step[], { hasHooks, storeQos0 }: Manner): Pr
 const topicOf = (line: string): string => line.split(" ")[1]!;
 const byTopic = (one: string, other: string): number => topicOf(one).localeCompare(topicOf(other));
 
-function propertiesOf(packet: Packet | undefined): string {
-  return packet !== undefined && "properties" in packet ? JSON.stringify(packet.properties) : "";
+/** With its properties, and the topic for an alias: which message sets one is a matter of turns. */
+function describe(line: string, packet: Packet | undefined, topics: Map<number, string>): string {
+  if (packet === undefined || !("properties" in packet)) return `${line} `;
+  const { topicAlias, ...others } = packet.properties;
+  if (packet.type === "publish" && topicAlias !== undefined) {
+    if (packet.topic !== "") topics.set(topicAlias, packet.topic);
+    line = line.replace(/^publish \S*/, `publish ${topics.get(topicAlias)}`);
+  }
+  return `${line} ${JSON.stringify(others)}`;
 }
 
 const wasCutOff = ({ others }: HeardByOne): boolean => others.includes("disconnect 0x97 {}");
