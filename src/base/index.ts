@@ -18,6 +18,7 @@ export * from "./network.ts";
 export { endsOf, takenBy } from "./node-connection.ts";
 export * from "./node-disk.ts";
 export * from "./node-network.ts";
+export { writeInPieces } from "./node-tls-pieces.ts";
 export { turnCounters } from "./node-turn.ts";
 export { ListColumn } from "./packed/list-column.ts";
 export { NameTable, noRow } from "./packed/name-table.ts";

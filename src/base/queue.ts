@@ -1,10 +1,14 @@
 // First in, first out, of two stacks: for what may grow beyond some ten thousand items. From there on
 // `Array.shift` moves all the others, which takes a thousand times as long at 100,000.
 
+/** `Array.pop` gives no room back: a stack that has held more is let go when it is empty. */
+const keptItemsMax = 256;
+
 export class Queue<T> {
   /** The first one last. */
   #front: T[] = [];
   #back: T[] = [];
+  #isFrontLarge = false;
 
   get size(): number {
     return this.#front.length + this.#back.length;
@@ -20,7 +24,7 @@ export class Queue<T> {
   }
 
   unshift(item: T): void {
-    this.#front.push(item);
+    if (this.#front.push(item) > keptItemsMax) this.#isFrontLarge = true;
   }
 
   shift(): T | undefined {
@@ -28,7 +32,10 @@ export class Queue<T> {
       const empty = this.#front;
       this.#front = this.#back.reverse();
       this.#back = empty;
+      this.#isFrontLarge = this.#front.length > keptItemsMax;
     }
-    return this.#front.pop();
+    const item = this.#front.pop();
+    if (this.#isFrontLarge && this.#front.length === 0) this.#front = [];
+    return item;
   }
 }

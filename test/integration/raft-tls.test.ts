@@ -13,6 +13,7 @@ import {
   type PeerCertificates,
   StreamTransport,
 } from "../../src/raft/index.ts";
+import { collectGarbage } from "../support/garbage.ts";
 import * as pem from "../support/raft-certificates.ts";
 
 const { authority } = pem;
@@ -165,4 +166,31 @@ test.each([
   for (const socket of strangers) socket.destroy();
   await one.transport.close();
   await two.transport.close();
+});
+
+// Node keeps the buffer into which it has encrypted a write, and only the size of the process shows it.
+test("an idle link does not keep the memory of the frames that have waited together", async () => {
+  const [frame, count] = [Buffer.alloc(1_000_000, 1), 200];
+  const network = createTlsNetwork(ofNode1);
+  const [arrived, drained] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+  let readBytes = 0;
+  const peer = tls.createServer({ cert: ofNode2.certificate, key: ofNode2.key }, (socket) => {
+    socket.on("error", arrived.reject).on("data", (bytes: Buffer) => {
+      readBytes += bytes.length;
+      // Else what was read would count.
+      if (readBytes % 20_000_000 < bytes.length) collectGarbage();
+      if (readBytes === count * frame.length) arrived.resolve();
+    });
+  });
+  await once(peer.listen(0, "127.0.0.1"), "listening");
+  const { port } = peer.address() as net.AddressInfo;
+  const handlers = { onData: () => undefined, onDrain: drained.resolve, onClose: () => undefined };
+  const link = await network.connect({ host: "127.0.0.1", port }, () => handlers);
+  const bytesBefore = process.memoryUsage.rss();
+  for (let sent = 0; sent < count; sent++) link.write(frame);
+  await Promise.all([arrived.promise, drained.promise]);
+  const grownBytes = process.memoryUsage.rss() - bytesBefore;
+  link.destroy();
+  peer.close();
+  expect(grownBytes).toBeLessThan((count * frame.length) / 2);
 });

@@ -6,6 +6,7 @@
 // in full and no alias, DUP cleared, RETAIN as received, the packet id a zeroed slot. Stored frames
 // and everything sent to subscribers start from that form (`forward.ts`).
 
+import { rememberedTopicMax } from "../../topic/index.ts";
 import { malformed, protocolError } from "../errors.ts";
 import { publishFlagsFault } from "./decode.ts";
 import type { DecodeContext } from "./decode-context.ts";
@@ -161,7 +162,11 @@ export class PublishReader {
       return this.#topic;
     }
     const topic = readTopicName(bytes, start, end, this.#context);
-    if (length > this.#topicBytes.length) this.#topicBytes = Buffer.allocUnsafeSlow(length * 2);
+    if (length > this.#topicBytes.length) {
+      // What is remembered stays for as long as the connection.
+      if (length > rememberedTopicMax) return topic;
+      this.#topicBytes = Buffer.allocUnsafeSlow(length * 2);
+    }
     putBytes(this.#topicBytes, 0, bytes, start, end);
     this.#topicLength = length;
     this.#topic = topic;

@@ -1,5 +1,6 @@
 // Topic aliases of one connection, in both directions; they end with it (3.3.2-7).
 
+import { rememberedTopicMax } from "../../topic/index.ts";
 import { protocolError, topicAliasInvalid } from "../errors.ts";
 
 /** Aliases that the client has set. */
@@ -33,7 +34,7 @@ export type AliasUse = { readonly alias: number; readonly sendTopic: boolean };
 /**
  * Aliases that we set at the client, from the first PUBLISH on: the first topics get them and keep
  * them. Aliases are not moved to newer topics, since with many topics each move would cost more
- * bytes than it saves.
+ * bytes than it saves. A very long topic gets none: it would be kept, and no limit counts that.
  */
 export class OutboundAliases {
   readonly #aliasMax: number;
@@ -53,7 +54,7 @@ export class OutboundAliases {
     this.#uses ??= new Map();
     const known = this.#uses.get(topic);
     if (known !== undefined) return known;
-    if (this.#uses.size >= this.#aliasMax) return undefined;
+    if (this.#uses.size >= this.#aliasMax || topic.length > rememberedTopicMax) return undefined;
     return { alias: this.#uses.size + 1, sendTopic: true };
   }
 

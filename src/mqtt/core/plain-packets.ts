@@ -2,6 +2,7 @@
 // bare acks of QoS 2, before they are decoded one by one. It decides nothing: what the owner does not
 // want as a run, and what is not plain, goes the way of every packet.
 
+import { rememberedTopicMax } from "../../topic/index.ts";
 import type { DecodeContext } from "../codec/decode-context.ts";
 import { packetTypes, type Qos } from "../codec/packets.ts";
 import type { InboundPublish } from "../codec/publish-frame.ts";
@@ -111,7 +112,8 @@ export class PlainPackets {
     const count = events.admission?.admitRun(run) ?? run.count;
     if (count === 0) return offset;
     if (count < run.count) run.cut(count);
-    this.#last = run.topicAt(run.count - 1);
+    const last = run.topicAt(run.count - 1);
+    this.#last = last.text.length > rememberedTopicMax ? undefined : last;
     this.#owner.heard();
     const { end } = run;
     if (events.onPublishRun(run)) return events.wantsBreak?.() === true ? -end : end;

@@ -18,6 +18,7 @@ import {
   networkErrors,
   takenBy,
   toError,
+  writeInPieces,
 } from "../../base/index.ts";
 import type { NamedConnection } from "./stream-transport.ts";
 
@@ -195,6 +196,7 @@ function attach(socket: tls.TLSSocket, open: Open): NamedConnection {
       socket.destroy();
     },
   };
+  writeInPieces(socket);
   const handlers = open(connection);
   socket.on("data", (bytes: Buffer) => {
     if (!socket.destroyed) handlers.onData(bytes);

@@ -2,6 +2,7 @@
 
 import { expect, test } from "vitest";
 import { Queue } from "../../../src/base/index.ts";
+import { collectGarbage } from "../../support/garbage.ts";
 
 test("every order of seven pushes, unshifts and shifts gives what an array gives", () => {
   for (let order = 0; order < 3 ** 7; order++) {
@@ -20,4 +21,19 @@ test("every order of seven pushes, unshifts and shifts gives what an array gives
     }
     expect(got.join()).toBe(wanted.join());
   }
+});
+
+test.each(["push", "unshift"] as const)("an emptied queue keeps no room of its %s", (add) => {
+  const count = 100_000;
+  const queues = Array.from({ length: 20 }, () => new Queue<number>());
+  collectGarbage();
+  const beforeBytes = process.memoryUsage().heapUsed;
+  for (const queue of queues) {
+    for (let item = 0; item < count; item++) queue[add](item);
+    while (queue.size > 0) queue.shift();
+  }
+  collectGarbage();
+  expect((process.memoryUsage().heapUsed - beforeBytes) / queues.length).toBeLessThan(count);
+  for (const queue of queues) queue[add](7);
+  expect(queues.map((queue) => queue.shift())).toEqual(queues.map(() => 7));
 });

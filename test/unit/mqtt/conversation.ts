@@ -14,6 +14,7 @@ import {
   type Packet,
   PacketFramer,
   type Properties,
+  type RunReader,
   ServerConnection,
   type ServerConnectionSettings,
   type ServerEvents,
@@ -42,6 +43,8 @@ export type Plot = {
   /** What the owner does on CONNECT; "later": nothing. */
   readonly onConnect?: ConnectAnswer | "later";
   readonly events?: Partial<ServerEvents>;
+  /** A broker has one for all its connections. */
+  readonly runs?: RunReader;
 };
 
 export class Conversation {
@@ -87,7 +90,7 @@ export class Conversation {
       ...plot.events,
     };
     const settings = { ...serverConnectionSettingsDefault, ...plot.settings };
-    this.connection = new ServerConnection(settings, events, this.#output, this.nowMs);
+    this.connection = new ServerConnection(settings, events, this.#output, this.nowMs, plot.runs);
   }
 
   /** The client sends packets (in the version of the last CONNECT) or bytes, in one read. */
