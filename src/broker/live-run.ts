@@ -75,11 +75,32 @@ export class LiveRun implements MessageRun {
     return this.frames.starts[index] as number;
   }
 
+  /** In pieces no larger than a slab of Node's pool: a message that stays keeps its piece alive. */
+  keepAll(): void {
+    const { count } = this;
+    for (let index = this.#messages.length; index < count;) {
+      const start = this.frameStart(index);
+      let to = index + 1;
+      while (to < count && this.frameStart(to + 1) - start <= Buffer.poolSize) to++;
+      const piece = Buffer.from(this.frames.bytes.subarray(start, this.frameStart(to)));
+      for (; index < to; index++) {
+        const frame = piece.subarray(
+          this.frameStart(index) - start,
+          this.frameStart(index + 1) - start,
+        );
+        const message = this.#make(index, frame);
+        message.kept = message;
+      }
+    }
+  }
+
   message(index: number): Ttv {
-    const made = this.#messages[index];
-    if (made !== undefined) return made;
+    return this.#messages[index] ?? this.#make(index);
+  }
+
+  #make(index: number, frame?: Buffer): RunMessage {
     const timeUs = this.#firstUs === undefined ? 0 : this.#firstUs + index;
-    const message = messageAt(this.frames, index, this.publisher, timeUs);
+    const message = messageAt(this.frames, index, this.publisher, timeUs, frame);
     this.#messages[index] = message;
     return message;
   }
@@ -91,6 +112,7 @@ export function messageAt(
   index: number,
   publisher: string,
   timeUs = 0,
+  frame = frames.frame(index),
 ): RunMessage {
   return {
     topic: frames.topicAt(index).text,
@@ -101,7 +123,8 @@ export function messageAt(
     retain: false,
     expiryUs: frames.expiry?.timesUs[index] ?? 0,
     expiryOffset: frames.expiry?.offsets[index] ?? 0,
-    frame: frames.frame(index),
+    frame,
+    copyCount: 0,
     kept: undefined,
   };
 }

@@ -34,10 +34,15 @@ export interface MessageRun {
   readonly count: number;
   /** Frames lie back to back; for `count` it is the end of the last one. */
   frameStart(index: number): number;
+  /** All will come one by one and be kept: they may be copied together. */
+  keepAll?(): void;
 }
 
+/** It outlives the call that brought it. `copyCount`: the groups that wait for an ack of it. */
+export type KeptMessage = Ttv & { copyCount: number };
+
 /** One of a run by itself. Others come between two sessions that keep it, so it carries their copy. */
-export type RunMessage = Ttv & { kept: Ttv | undefined };
+export type RunMessage = KeptMessage & { kept: KeptMessage | undefined };
 
 /** How the messages of a run are delivered: alike but for their ids. */
 export type RunDelivery = Pick<Delivery, "dup" | "subscriptionIds"> & {

@@ -111,6 +111,7 @@ async function play(steps: readonly Step[], { hasHooks, storeQos0 }: Manner): Pr
     named: await world.connect("named"),
     aliased: await world.connect("aliased", { properties: { topicAliasMaximum: 2 } }),
     shared: await world.connect("shared"),
+    sharing: await world.connect("sharing", { level: 4, cleanStart: true }),
     durable: await world.connect("durable", { properties: { sessionExpiryS: 100 } }),
     keeping: await world.connect("keeping", {
       properties: { sessionExpiryS: 100, topicAliasMaximum: 2 },
@@ -124,6 +125,7 @@ async function play(steps: readonly Step[], { hasHooks, storeQos0 }: Manner): Pr
   clients.keeping?.subscribe("kept");
   clients.aliased?.subscribe("a/+", { qos: 0 });
   clients.shared?.subscribe("$share/g/a/1");
+  clients.sharing?.subscribe("$share/g/a/1");
   clients.durable?.subscribe("kept", { qos: 2 });
   clients.durable?.say(subscribing(["a/2"], { qos: 0 }, 2, { subscriptionIdentifiers: [8] }));
   clients.quiet?.subscribe("a/+", { qos: 0 });

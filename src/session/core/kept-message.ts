@@ -4,20 +4,20 @@
 
 import { Queue, unpooledCopy } from "../../base/index.ts";
 import type { Ttv } from "../../store/index.ts";
-import type { RunMessage } from "../api.ts";
+import type { KeptMessage, RunMessage } from "../api.ts";
 
 /** Of the heap: its object and that of its frame. */
 const objectBytes = 256;
 
 let keptFrom: Ttv | undefined;
 let keptFrame: Buffer | undefined;
-let kept: Ttv | undefined;
+let kept: KeptMessage | undefined;
 
 /**
  * A copy that outlives the call. Many sessions keep the same message one after the other: they
  * share the last copy. The frame is compared too, in case the caller fills one object again.
  */
-export function keepMessage(message: Ttv | RunMessage): Ttv {
+export function keepMessage(message: Ttv | RunMessage): KeptMessage {
   if ("kept" in message) {
     message.kept ??= copyOf(message);
     return message.kept;
@@ -72,8 +72,19 @@ export class RecentBodies {
   }
 }
 
-function copyOf(message: Ttv): Ttv {
+function copyOf(message: Ttv): KeptMessage {
   const { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset } = message;
   const frame = Buffer.from(message.frame);
-  return { topic, timeUs, publisher, form, qos, retain, expiryUs, expiryOffset, frame };
+  return {
+    topic,
+    timeUs,
+    publisher,
+    form,
+    qos,
+    retain,
+    expiryUs,
+    expiryOffset,
+    frame,
+    copyCount: 0,
+  };
 }

@@ -3,11 +3,10 @@
 //
 // Keeps: a message counts once, however many queues hold it. Above the total the longest queues give
 // way, whichever has grown last: who does not read cannot have those ended who hold less.
-// But for a fixed number, the slabs of Node's buffer pool that frames keep alive are no larger than
-// what their messages counted at the last sweep.
 
 import type { Ttv } from "../../store/index.ts";
-import { keptBytes, leavePool } from "./kept-message.ts";
+import { keptBytes } from "./kept-message.ts";
+import { SlabWatch } from "./slab-watch.ts";
 
 export type MemoryQueueLimits = {
   readonly memoryQueueMax: number;
@@ -16,17 +15,13 @@ export type MemoryQueueLimits = {
 };
 
 /** Of the heap: a place in a queue, at most. */
-const placeBytes = 112;
+export const placeBytes = 112;
 /** Of a subscription identifier, in an array that grew by pushes. */
 const identifierBytes = 12;
 /** Of the total, after a relief: the next search for the longest queues is far away. */
-const relievedShare = 3 / 4;
+export const relievedShare = 3 / 4;
 /** Of a limit. The rest has to last while a burst of its client is read. */
 const fillingShare = 1 / 16;
-/** Of slabs begun between two sweeps: what waits for a moment hardly ever meets one. */
-const unsweptBytesMax = 16 * 1024 * 1024;
-/** Of slabs, were each message to keep one: to ask a frame for its slab takes time. */
-const unwatchedBytesMax = 8 * 1024 * 1024;
 
 /** Of a node. */
 export class MemoryQueues {
@@ -35,10 +30,8 @@ export class MemoryQueues {
   /** Those that hold something. */
   readonly holders = new Set<QueueAccount>();
   readonly #places = new Map<Ttv, number>();
-  readonly #unwatchedMax = unwatchedBytesMax / Buffer.poolSize;
+  readonly #slabs = new SlabWatch(() => this.#places.keys());
   #isRelieving = false;
-  #lastSlab: ArrayBufferLike | undefined;
-  #unsweptBytes = 0;
 
   constructor(limits: MemoryQueueLimits) {
     this.limits = limits;
@@ -52,38 +45,7 @@ export class MemoryQueues {
     const isAlone = before === 0 || after === 0;
     const sharedBytes = isAlone ? keptBytes(message) : 0;
     this.sizeBytes += places * (placeBytesOf(identifierCount) + sharedBytes);
-    if (before === 0 && this.#places.size > this.#unwatchedMax) this.#noteSlab(message.frame);
-  }
-
-  #noteSlab({ buffer, length }: Buffer): void {
-    if (buffer === this.#lastSlab || buffer.byteLength === length) return;
-    this.#lastSlab = buffer;
-    this.#unsweptBytes += buffer.byteLength;
-    if (this.#unsweptBytes > unsweptBytesMax) this.#sweep();
-  }
-
-  /** Messages leave slabs of which they use little. Those of one slab came one after the other. */
-  #sweep(): void {
-    this.#unsweptBytes = 0;
-    let slab: ArrayBufferLike | undefined;
-    let unpaidBytes = 0;
-    const neighbours: Ttv[] = [];
-    const finishSlab = (): void => {
-      if (unpaidBytes > 0) neighbours.forEach(leavePool);
-      neighbours.length = 0;
-    };
-    for (const message of this.#places.keys()) {
-      const { buffer, length } = message.frame;
-      if (buffer !== slab) {
-        if (buffer.byteLength === length) continue;
-        finishSlab();
-        slab = buffer;
-        unpaidBytes = buffer.byteLength;
-      }
-      neighbours.push(message);
-      unpaidBytes -= keptBytes(message);
-    }
-    finishSlab();
+    if (before === 0) this.#slabs.added(message, this.#places.size);
   }
 
   /** May end any session in memory: call it where a delivery may end its own. */

@@ -5,9 +5,11 @@
 // notices unless their members then leave (docs/decisions/181-unacked-copies.md).
 
 import type { Ttv } from "../../store/index.ts";
+import type { KeptMessage } from "../api.ts";
 import type { Dealt } from "./dealt.ts";
-import { keepMessage } from "./kept-message.ts";
-import { type MemoryQueueLimits, MemoryQueues, QueueAccount } from "./memory-queues.ts";
+import { keepMessage, keptBytes } from "./kept-message.ts";
+import { type MemoryQueueLimits, placeBytes, relievedShare } from "./memory-queues.ts";
+import { SlabWatch } from "./slab-watch.ts";
 
 export interface CopyOwner {
   /** Its member has left. `message`: undefined where the copy was let go. */
@@ -16,53 +18,68 @@ export interface CopyOwner {
 
 /** Of a node. */
 export class UnackedCopies {
-  /** Not that of the queues: no session is ended for them. */
-  readonly #total: MemoryQueues;
-  readonly #account: QueueAccount;
+  /** Apart from that of the queues: no session is ended for them. A message counts once. */
+  sizeBytes = 0;
+  readonly #limits: MemoryQueueLimits;
+  readonly #counters: { groupCopiesDropped: number };
+  readonly #slabs = new SlabWatch(() => this.#messages());
+  #messageCount = 0;
   #oldest: Copy | undefined;
   #newest: Copy | undefined;
 
   constructor(limits: MemoryQueueLimits, counters: { groupCopiesDropped: number }) {
-    this.#total = new MemoryQueues(limits);
-    this.#account = new QueueAccount(this.#total, () => {
-      counters.groupCopiesDropped++;
-      this.release(this.#oldest as Copy);
-    });
-  }
-
-  get sizeBytes(): number {
-    return this.#total.sizeBytes;
+    this.#limits = limits;
+    this.#counters = counters;
   }
 
   /** It counts until it is done, or back. Of QoS 0 nothing is kept. */
   keep(message: Ttv, owner: CopyOwner): Dealt {
     const copy = new Copy(this, owner);
     if (message.qos === 0) return copy;
-    copy.message = keepMessage(message);
-    this.#account.add(copy.message);
+    const kept = keepMessage(message);
+    copy.message = kept;
     copy.older = this.#newest;
     if (this.#newest === undefined) this.#oldest = copy;
     else this.#newest.newer = copy;
     this.#newest = copy;
+    this.sizeBytes += placeBytes;
+    if (kept.copyCount++ > 0) return copy;
+    this.sizeBytes += keptBytes(kept);
+    this.#slabs.added(kept, ++this.#messageCount);
     return copy;
   }
 
   /** For when a member has taken one. */
   relieve(): void {
-    this.#total.relieve();
+    const bytesMax = this.#limits.memoryQueueTotalBytesMax;
+    if (this.sizeBytes <= bytesMax) return;
+    while (this.#oldest !== undefined && this.sizeBytes > relievedShare * bytesMax) {
+      this.#counters.groupCopiesDropped++;
+      this.release(this.#oldest);
+    }
   }
 
   /** Returns what it still had. */
   release(copy: Copy): Ttv | undefined {
     const { message, older, newer } = copy;
     if (message === undefined) return undefined;
-    this.#account.remove(message);
+    this.sizeBytes -= placeBytes;
+    if (--message.copyCount === 0) {
+      this.sizeBytes -= keptBytes(message);
+      this.#messageCount--;
+    }
     if (older === undefined) this.#oldest = newer;
     else older.newer = newer;
     if (newer === undefined) this.#newest = older;
     else newer.older = older;
     copy.message = copy.older = copy.newer = undefined;
     return message;
+  }
+
+  #messages(): Set<Ttv> {
+    const messages = new Set<Ttv>();
+    for (let copy = this.#oldest; copy?.message; copy = copy.newer) messages.add(copy.message);
+    return messages;
   }
 }
 
@@ -71,7 +88,7 @@ class Copy implements Dealt {
   readonly waitsForGroup = false;
   readonly #all: UnackedCopies;
   readonly #owner: CopyOwner;
-  message: Ttv | undefined;
+  message: KeptMessage | undefined;
   older: Copy | undefined;
   newer: Copy | undefined;
 

@@ -12,7 +12,7 @@
 
 import { isCodedError, SlimMap, SlimSet, sleep } from "../../base/index.ts";
 import type { DeliverableTtv, Positions, Ttv } from "../../store/index.ts";
-import type { GroupSummary, LiveTarget, Subscription } from "../api.ts";
+import type { GroupSummary, LiveTarget, MessageRun, Subscription } from "../api.ts";
 import type { SessionContext } from "../context.ts";
 import { type Choice, chooseDelivery, isExpired } from "../core/choose.ts";
 import type { Dealt } from "../core/dealt.ts";
@@ -272,6 +272,12 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
 
   // -------------------------------------------------------------- messages come in
 
+  /** Each is dealt by itself. What is stored comes by the cursor, as a rule, and is not kept. */
+  deliverRun(run: MessageRun): number {
+    if (run.qos > 0 && !run.isStored) run.keepAll?.();
+    return 0;
+  }
+
   deliver(message: Ttv, _subscriptions: readonly Subscription[], stored: boolean): void {
     if (stored && this.#comesByCursor(message)) return;
     if (this.#connected.size === 0) {
@@ -279,10 +285,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
       return;
     }
     // QoS 0 needs no slot and never waits: it passes those that do.
-    if (this.#returned.hasLive && message.qos > 0) {
-      this.#wait(message);
-      return;
-    }
+    if (this.#returned.hasLive && message.qos > 0) return this.#wait(message);
     if (this.#dealLive(message, false) !== "wait") return;
     if (message.qos > 0 || !this.#dealToBusy(message)) this.#wait(message);
   }

@@ -12,6 +12,7 @@ import { Outbound } from "../../../src/session/core/outbound.ts";
 import type { Outlet } from "../../../src/session/core/outlet.ts";
 import { PacketIds } from "../../../src/session/core/packet-ids.ts";
 import { nowhere } from "../../../src/session/core/records.ts";
+import { UnackedCopies } from "../../../src/session/core/unacked-copies.ts";
 import { sessionSettingsDefault } from "../../../src/session/index.ts";
 import { createSessionCounters } from "../../../src/session/settings.ts";
 import type { Ttv } from "../../../src/store/index.ts";
@@ -49,6 +50,20 @@ test("small frames that wait between large ones that pass do not keep a slab eac
   });
   expect(keptAlive(waiting)).toBeLessThan(25 * mib);
   expect(waiting.map(({ frame }) => `${frame}`)).toEqual(texts);
+});
+
+test("nor do those that shared groups have dealt, and that stay unacked", () => {
+  const copies = new UnackedCopies(sessionSettingsDefault, createSessionCounters());
+  const returned: Ttv[] = [];
+  const owner = { copyReturned: (message?: Ttv) => void returned.push(message!) };
+  const texts = Array.from({ length: 8000 }, (_, n) => `${n}`);
+  const unacked = texts.map((text) => {
+    for (let n = 0; n < 2; n++) copies.keep(messageOf("x".repeat(4000)), owner).done();
+    return copies.keep(messageOf(text), owner);
+  });
+  for (const dealt of unacked) dealt.back(true);
+  expect(keptAlive(returned)).toBeLessThan(25 * mib);
+  expect(returned.map(({ frame }) => `${frame}`)).toEqual(texts);
 });
 
 test("few frames that wait keep few slabs, whatever size the pool has", () => {
