@@ -15,6 +15,8 @@ export class SlabWatch {
   readonly #kept: () => Iterable<Ttv>;
   readonly #unwatchedMax = unwatchedBytesMax / Buffer.poolSize;
   #lastSlab: ArrayBufferLike | undefined;
+  /** Backlogs that are dealt in turns come back to their slabs with each message. */
+  #unswept = new WeakSet<ArrayBufferLike>();
   #unsweptBytes = 0;
 
   /** `kept`: each once, in the order in which they came. */
@@ -28,12 +30,15 @@ export class SlabWatch {
     const { buffer, length } = frame;
     if (buffer === this.#lastSlab || buffer.byteLength === length) return;
     this.#lastSlab = buffer;
+    if (this.#unswept.has(buffer)) return;
+    this.#unswept.add(buffer);
     this.#unsweptBytes += buffer.byteLength;
     if (this.#unsweptBytes > unsweptBytesMax) this.#sweep();
   }
 
   /** Messages leave slabs of which they use little. Those of one slab came one after the other. */
   #sweep(): void {
+    this.#unswept = new WeakSet();
     this.#unsweptBytes = 0;
     let slab: ArrayBufferLike | undefined;
     let unpaidBytes = 0;

@@ -76,10 +76,17 @@ export class UnackedCopies {
     return message;
   }
 
-  #messages(): Set<Ttv> {
-    const messages = new Set<Ttv>();
-    for (let copy = this.#oldest; copy?.message; copy = copy.newer) messages.add(copy.message);
-    return messages;
+  /** Each once. A set of all would take longer than the sweep. */
+  *#messages(): Generator<Ttv> {
+    const shared = new Set<Ttv>();
+    for (let copy = this.#oldest; copy?.message; copy = copy.newer) {
+      const { message } = copy;
+      if (message.copyCount > 1) {
+        if (shared.has(message)) continue;
+        shared.add(message);
+      }
+      yield message;
+    }
   }
 }
 

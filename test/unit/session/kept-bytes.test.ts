@@ -12,6 +12,7 @@ import { Outbound } from "../../../src/session/core/outbound.ts";
 import type { Outlet } from "../../../src/session/core/outlet.ts";
 import { PacketIds } from "../../../src/session/core/packet-ids.ts";
 import { nowhere } from "../../../src/session/core/records.ts";
+import { SlabWatch } from "../../../src/session/core/slab-watch.ts";
 import { UnackedCopies } from "../../../src/session/core/unacked-copies.ts";
 import { sessionSettingsDefault } from "../../../src/session/index.ts";
 import { createSessionCounters } from "../../../src/session/settings.ts";
@@ -64,6 +65,36 @@ test("nor do those that shared groups have dealt, and that stay unacked", () => 
   for (const dealt of unacked) dealt.back(true);
   expect(keptAlive(returned)).toBeLessThan(25 * mib);
   expect(returned.map(({ frame }) => `${frame}`)).toEqual(texts);
+});
+
+test("a message that several groups have dealt pays for its slab once", () => {
+  const copies = new UnackedCopies(sessionSettingsDefault, createSessionCounters());
+  const returned: Ttv[] = [];
+  const owner = { copyReturned: (message?: Ttv) => void returned.push(message!) };
+  const unacked = Array.from({ length: 1000 }, () => {
+    for (let n = 0; n < 16; n++) copies.keep(messageOf("x".repeat(4000)), owner).done();
+    const message = messageOf("x".repeat(4000));
+    return Array.from({ length: 20 }, () => copies.keep(message, owner));
+  });
+  for (const [dealt] of unacked) dealt!.back(true);
+  expect(keptAlive(returned)).toBeLessThan(30 * mib);
+});
+
+test("backlogs that are dealt in turns cause no sweeps: a slab counts once between two", () => {
+  let sweepCount = 0;
+  const watch = new SlabWatch(() => {
+    sweepCount++;
+    return [];
+  });
+  const slabs = Array.from({ length: 4 }, () => Buffer.alloc(mib));
+  const add = (slab: Buffer) => watch.added({ ...messageOf(""), frame: slab.subarray(1) }, 1e6);
+  for (let n = 0; n < 1000; n++) slabs.forEach(add);
+  expect(sweepCount).toBe(0);
+  for (let n = 0; n < 13; n++) add(Buffer.alloc(mib));
+  expect(sweepCount).toBe(1);
+  slabs.forEach(add);
+  for (let n = 0; n < 13; n++) add(Buffer.alloc(mib));
+  expect(sweepCount).toBe(2);
 });
 
 test("few frames that wait keep few slabs, whatever size the pool has", () => {
