@@ -11,6 +11,7 @@
 // one that takes nothing costs nothing further. The line is in order, and has a client once at most.
 
 import { type Clock, PlannedTask, Queue } from "../base/index.ts";
+import { peekEnd } from "../mqtt/index.ts";
 import type { BrokerCounters } from "./counters.ts";
 
 /** One read of a TCP socket; a message of WebSocket may have megabytes. */
@@ -35,11 +36,14 @@ const sharedBytes = 32 * 1024;
 export const turnMessagesMax = 256;
 export const turnBytesMax = 256 * 1024;
 /** Of one in line, within `sharedBytes`: each share costs writes of its own, of acks and messages. */
-const shareMessagesMin = turnMessagesMax / 2;
+const sharePacketsMin = turnMessagesMax / 2;
 /** Some tenths of a second where each message goes by itself; peers give up after 2 s of silence. */
 export const clusterTurnMessagesMax = 4096;
 /** Turns without its progress behind which a reader is slow by itself, or has caught up. */
 const yieldTurns = 16;
+
+/** As the framer says them: both 0 between packets. */
+type PartOfPacket = { readonly announcedBytes: number; readonly pendingBytes: number };
 
 export interface PortionWaiter {
   takeTurn(): void;
@@ -87,19 +91,12 @@ export class Portions {
     return this.#line.size;
   }
 
-  /**
-   * How many bytes may be read now of a client that has sent so many. For the rest: `wait`.
-   * `messageBytes`: of each of its last PUBLISHes.
-   */
-  allow(sentBytes: number, messageBytes = 0): number {
+  /** How many bytes may be read now of these, which go on from `framing`. For the rest: `wait`. */
+  allow(pieces: readonly Buffer[], framing: PartOfPacket): number {
+    const sentBytes = sizeOf(pieces);
     if (!this.isShort) return Math.min(sentBytes, portionBytesMax);
     this.#nextTurn.plan();
-    const shareBytes = Math.max(
-      portionBytesMin,
-      Math.min(sharedBytes, shareMessagesMin * messageBytes),
-      Math.floor(sharedBytes / (this.#line.size + 1)),
-    );
-    const allowedBytes = this.#isFull() ? 0 : Math.min(sentBytes, shareBytes);
+    const allowedBytes = this.#isFull() ? 0 : Math.min(sentBytes, this.#shareOf(pieces, framing));
     if (allowedBytes < sentBytes) this.#counters.portionsCut++;
     this.#bytes += allowedBytes;
     return allowedBytes;
@@ -118,6 +115,15 @@ export class Portions {
   wait(waiter: PortionWaiter): void {
     this.#line.push(waiter);
     this.#nextTurn.plan();
+  }
+
+  /** Its packets are looked at: those before them say nothing of their size. */
+  #shareOf(pieces: readonly Buffer[], framing: PartOfPacket): number {
+    const bytesMin = Math.max(portionBytesMin, Math.floor(sharedBytes / (this.#line.size + 1)));
+    const firstAt = framing.announcedBytes - framing.pendingBytes;
+    if (bytesMin === sharedBytes || firstAt < 0) return bytesMin;
+    const end = peekEnd(pieces, firstAt, sharePacketsMin);
+    return Math.max(bytesMin, Math.min(sharedBytes, end));
   }
 
   #isFull(): boolean {
@@ -139,4 +145,8 @@ export class Portions {
 /** A portion of them. */
 export function headOf(bytes: Buffer, bytesMax: number): Buffer {
   return bytes.length > bytesMax ? bytes.subarray(0, bytesMax) : bytes;
+}
+
+export function sizeOf(pieces: readonly Buffer[]): number {
+  return pieces.reduce((sum, { length }) => sum + length, 0);
 }

@@ -70,8 +70,6 @@ export class Reading
   #aliasedBytes = 0;
   /** Its acks, less its publishes. */
   #ackCredit = 0;
-  /** The mean of the last portion that had PUBLISHes. */
-  #messageBytes = 0;
   /** Of the last reads, where they have all ended within one packet. */
   #part: PacketPart | undefined;
   /** The size of that packet, if it is an upload. `free`: it has nothing to ask of the uploads. */
@@ -146,7 +144,7 @@ export class Reading
 
   spendAliased(sizeBytes: number): void {
     this.#aliasedBytes += sizeBytes;
-    this.#cost += sizeBytes;
+    this.#cost += this.#owner.accepted?.isBlocked ? costs.max : sizeBytes;
   }
 
   /** The time, from which on it is charged. */
@@ -351,12 +349,12 @@ export class Reading
   #readPortion(bytes: Buffer): number {
     const { portions } = this.#shared;
     const passes = portions.isShort && bytes.length <= portionBytesMax && this.#passesLine(bytes);
-    const bytesMax = passes ? bytes.length : this.#allow(bytes.length);
+    const bytesMax = passes ? bytes.length : this.#allow([bytes]);
     return bytesMax === 0 ? 0 : this.#read(bytes, bytesMax);
   }
 
-  #allow(sentBytes = this.#unread.sizeBytes): number {
-    return this.#shared.portions.allow(sentBytes, this.#messageBytes);
+  #allow(pieces = this.#unread.pieces): number {
+    return this.#shared.portions.allow(pieces, this.#parts.core.framing);
   }
 
   /** No rate slows a login down, so none cuts it up. */
@@ -419,7 +417,6 @@ export class Reading
     this.#time.end();
     intake.spend(sizeBytes);
     portions.count(messages);
-    if (messages > 0) this.#messageBytes = Math.floor(readBytes / messages);
     this.#ackCredit = Math.max(0, this.#ackCredit - messages);
     if (traffic.isLimited) this.#slowDown(traffic.charge(messages, sizeBytes, clock.elapsedMs()));
   }

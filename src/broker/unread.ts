@@ -1,7 +1,7 @@
 // What has come from a client and is not read yet (reading.ts), in its order but for acks.
 
 import { type SiftedPackets, siftAcks } from "../mqtt/index.ts";
-import { portionBytesMax } from "./portions.ts";
+import { portionBytesMax, sizeOf } from "./portions.ts";
 
 /** Each is an object, however few bytes it has. */
 const piecesMax = 256;
@@ -15,8 +15,12 @@ export class Unread {
     return this.#pieces.length === 0;
   }
 
+  get pieces(): readonly Buffer[] {
+    return this.#pieces;
+  }
+
   get sizeBytes(): number {
-    return this.#pieces.reduce((sum, { length }) => sum + length, 0);
+    return sizeOf(this.#pieces);
   }
 
   /** Enough for a pause of the transport. */

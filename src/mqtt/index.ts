@@ -1,5 +1,12 @@
 // The face of the mqtt room, published as `flagstone/mqtt`.
-export { peekPublish, peekSize, type SiftedPackets, siftAcks, takeCensus } from "./codec/census.ts";
+export {
+  peekEnd,
+  peekPublish,
+  peekSize,
+  type SiftedPackets,
+  siftAcks,
+  takeCensus,
+} from "./codec/census.ts";
 export { decodePacket, firstByteFault } from "./codec/decode.ts";
 export { type DecodeContext, decodeContextDefault } from "./codec/decode-context.ts";
 export { encodePacket } from "./codec/encode.ts";

@@ -32,6 +32,29 @@ export function peekSize(bytes: Uint8Array): number {
   return endOf(bytes, 0);
 }
 
+/**
+ * Where so many packets end, or all that there are, of which the first begins at `start` of these
+ * pieces. A header that is cut ends them with its piece.
+ */
+export function peekEnd(pieces: readonly Uint8Array[], start: number, count: number): number {
+  let [at, bytesBefore, left] = [start, 0, count];
+  for (const bytes of pieces) {
+    for (; left > 0 && at < bytes.length; left--) {
+      if (isHeaderCut(bytes, at)) return bytesBefore + bytes.length;
+      at = endOf(bytes, at);
+    }
+    at -= bytes.length;
+    bytesBefore += bytes.length;
+  }
+  return bytesBefore + at;
+}
+
+function isHeaderCut(bytes: Uint8Array, start: number): boolean {
+  let at = start + 1;
+  while (at < start + 4 && (bytes[at] ?? 0) >= 0x80) at++;
+  return at >= bytes.length;
+}
+
 export type PeekedPublish = { readonly topic: string; readonly qos: Qos; readonly retain: boolean };
 
 /** The first PUBLISH; undefined where its topic is not there. REQUIRES: as for `takeCensus`. */

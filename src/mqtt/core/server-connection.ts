@@ -373,6 +373,7 @@ export class ServerConnection implements FrameSink, PlainOwner {
   }
 
   mayTakeRun(qos: Qos): boolean {
+    if (this.#ended()) return false;
     if (qos === 0) return true;
     return qos <= this.#settings.maximumQos && (this.version !== 5 || this.#acks().quota.hasRoom);
   }

@@ -50,6 +50,35 @@ test("a fault among them ends the connection in its turn", async () => {
   expect([received(reader), publisher.isClosed]).toEqual([["t 1", "t 2"], true]);
 });
 
+test("nothing is taken behind the run that has ended its connection", async () => {
+  const world = await BrokerWorld.start({ isWhole: true, sessions: { memoryQueueMax: 5 } });
+  const reader = await world.connect("s");
+  reader.subscribe("other");
+  const publisher = await world.connect("p", { properties: { receiveMaximum: 1 } });
+  publisher.subscribe("own").autoAck = false;
+  publisher.say(byAlias("own", 1, 101), byAlias("other", 2, 102));
+  await world.advance();
+  publisher.say(...ids.map((id) => byAlias("", id <= 50 ? 1 : 2, id)));
+  await world.advance();
+  expect([received(reader), publisher.isClosed]).toEqual([["other 102"], true]);
+});
+
+test("the row that blocks its client is the last of the portion", async () => {
+  const settings = { publishBytesMax: 100_000 };
+  const world = await BrokerWorld.start({ isWhole: true, syncMs: 100, settings });
+  const reader = await world.connect("s", { properties: { sessionExpiryS: 60 } });
+  await world.advance(3000);
+  reader.subscribe("#").autoAck = true;
+  const publisher = await world.connect("p");
+  publisher.say(byAlias("t".repeat(1000), 1, 1));
+  await world.advance(3000);
+  publisher.say(...Array.from({ length: 1000 }, (_, n) => byAlias("", 1, n + 1)));
+  await world.advance(50);
+  // A batch of 256 KiB, and a row of 64.
+  expect(world.broker.counters.publishesQos1).toBeLessThan(330);
+  await world.clock.runUntil(() => world.broker.counters.publishesQos1 === 1001);
+});
+
 test.each([0, 60])(
   "a subscriber whose aliases are set gets runs, also of other topics (expiry %i)",
   async (sessionExpiryS) => {

@@ -96,6 +96,23 @@ test("nor where a burst of its own has once put it in the line: its acks get it 
   expect([received(reader).length, reader.isClosed]).toEqual([count, false]);
 });
 
+test("nor by bursts of tiny messages that each come behind a larger one", async () => {
+  const world = await BrokerWorld.start({ isWhole: true, sessions: { memoryQueueMax: 8000 } });
+  const reader = await world.connect("reader");
+  reader.subscribe("t").autoAck = true;
+  const publishers: RawMqtt[] = [];
+  while (publishers.length < 20) publishers.push(await world.connect(`p${publishers.length}`));
+  for (const publisher of publishers) publisher.publish("own", "x".repeat(300));
+  await world.advance();
+  vi.spyOn(SimProcessClock.prototype, "soon").mockImplementation(
+    (task) => void world.clock.schedule(1, task),
+  );
+  const burst = Array.from({ length: 2000 }, (_, n) => publishing("t", "x", { id: n + 1 }));
+  for (const publisher of publishers) publisher.say(...burst);
+  await world.advance(1000);
+  expect([received(reader).length, reader.isClosed]).toEqual([40_000, false]);
+});
+
 test("a window of a hundred small messages is not cut up in the line: its acks are one write", async () => {
   const world = await BrokerWorld.start({ isWhole: true });
   const publisher = await world.connect("sensor");

@@ -19,6 +19,10 @@ const aliased = numbers(40).map((id) =>
   publishing(id === 1 ? "t".repeat(60_000) : "", `${id}`, { id, properties: { topicAlias: 1 } }),
 );
 
+/** Zeros are the smallest packets. */
+const allowOf = (portions: Portions, sentBytes: number): number =>
+  portions.allow([Buffer.alloc(sentBytes)], { announcedBytes: 0, pendingBytes: 0 });
+
 /** A store that takes nothing, and a transport that hands on what it has, paused or not. */
 async function start() {
   const world = await BrokerWorld.start({ isWhole: true, mqtt: { aliasedTopicBytesMax: 65_535 } });
@@ -149,7 +153,7 @@ test("while readers catch up a turn reads little; one that takes nothing costs n
   let progress = 0;
   const portions = new Portions(clock, { portionsCut: 0 }, () => progress);
   const turnKib = async (clients: number): Promise<number> => {
-    const allowed = numbers(clients).map(() => portions.allow(1024 * 1024) / 1024);
+    const allowed = numbers(clients).map(() => allowOf(portions, 1024 * 1024) / 1024);
     await clock.advance(1);
     return allowed.reduce((sum, each) => sum + each);
   };
@@ -167,7 +171,7 @@ test("those in line go on in their order, a turn's messages at a time, and befor
   const read: number[] = [];
   const say = (client: number): void => {
     const waiter = { takeTurn: () => say(client) };
-    if (portions.allow(100) === 0) return portions.wait(waiter);
+    if (allowOf(portions, 100) === 0) return portions.wait(waiter);
     read.push(client);
     portions.count(turnMessagesMax / 2);
   };
@@ -201,14 +205,24 @@ test("a publisher is read in smaller portions beside a session that catches up, 
   expect(received()).toEqual(numbers(2_500));
 });
 
+const packetsOf = (sizeBytes: number): Buffer => {
+  const payload = "x".repeat(sizeBytes - (sizeBytes < 130 ? 7 : 8));
+  return Buffer.concat(numbers(1000).map(() => encodePacket(publishing("t", payload), 4)));
+};
+const hundreds = packetsOf(100);
+
 test.each([
-  [1, 4],
-  [100, 12.5],
-  [1000, 32],
-])("in a long line messages of %i bytes get a share of %d KiB", (messageBytes, shareKib) => {
+  ["tiny packets", [packetsOf(10)], [0, 0], 4096],
+  ["small ones", [hundreds], [0, 0], 12_800],
+  ["large ones", [packetsOf(1000)], [0, 0], 32_768],
+  ["pieces", [hundreds.subarray(0, 5050), hundreds.subarray(5050)], [0, 0], 12_800],
+  ["pieces that cut a header", [hundreds.subarray(0, 5001), hundreds.subarray(5001)], [0, 0], 5001],
+  ["what follows a part", [hundreds.subarray(30)], [100, 30], 12_870],
+  ["what follows a part of a header", [hundreds.subarray(1)], [0, 1], 4096],
+] as const)("a share in a long line holds 128 packets, in bounds: %s", (_, pieces, part, bytes) => {
   const portions = new Portions(new SimClock(), { portionsCut: 0 }, () => 1);
   for (const _ of numbers(20)) portions.wait({ takeTurn: () => undefined });
-  expect(portions.allow(1024 * 1024, messageBytes) / 1024).toBe(shareKib);
+  expect(portions.allow(pieces, { announcedBytes: part[0], pendingBytes: part[1] })).toBe(bytes);
 });
 
 test("the keep alive stands still while a large message is read in portions", async () => {
@@ -234,7 +248,7 @@ test("a long turn with a bound reads up to it, and the next ones as much of the 
   const portions = new Portions(clock, { portionsCut: 0 }, () => 0, 3000);
   const read: number[] = [];
   const say = (client: number): void => {
-    if (portions.allow(50_000) < 50_000) return portions.wait({ takeTurn: () => say(client) });
+    if (allowOf(portions, 50_000) < 50_000) return portions.wait({ takeTurn: () => say(client) });
     read.push(client);
     portions.count(1000);
   };
