@@ -8,7 +8,7 @@ import { publishing, type RawMqtt, subscribing } from "../../support/raw-mqtt.ts
 const durable = { cleanStart: false, properties: { sessionExpiryS: 1000 } };
 
 /** A message for each of these expiries waits for "reader". */
-async function withBacklog(intervalsS: readonly number[]): Promise<BrokerWorld> {
+async function withBacklog(intervalsS: readonly (number | undefined)[]): Promise<BrokerWorld> {
   const world = await BrokerWorld.start({ isWhole: true });
   const reader = await world.connect("reader", durable);
   reader.say(subscribing(["t"], { qos: 1 }));
@@ -16,7 +16,10 @@ async function withBacklog(intervalsS: readonly number[]): Promise<BrokerWorld> 
   reader.disconnect();
   const publisher = await world.connect("publisher");
   const packets = intervalsS.map((messageExpiryS, at) =>
-    publishing("t", String(at), { id: at + 1, properties: { messageExpiryS } }),
+    publishing("t", String(at), {
+      id: at + 1,
+      properties: messageExpiryS ? { messageExpiryS } : {},
+    }),
   );
   while (packets.length > 0) {
     publisher.say(...packets.splice(0, 100));
@@ -72,4 +75,22 @@ test("the cursor is written behind a backlog that has expired whole", async () =
   await world.connect("reader", durable);
   await world.advance(2000);
   expect(counted(world, "expiredDropped")).toBe(0);
+});
+
+test("a message behind expired ones comes in its last second", async () => {
+  const world = await withBacklog([3, 3, 11]);
+  const reader = await world.connect("reader", durable);
+  await world.advance(200);
+  expect(ackAll(reader)).toEqual([2]);
+});
+
+test("the cursor does not pass a message that waits for the window behind expired ones", async () => {
+  const world = await withBacklog([undefined, 3, 3, 500]);
+  const properties = { ...durable.properties, receiveMaximum: 1 };
+  await world.connect("reader", { ...durable, properties });
+  await world.advance(2000);
+  await world.crash();
+  const reader = await world.connect("reader", durable);
+  await world.advance(200);
+  expect(ackAll(reader)).toEqual([0, 3]);
 });

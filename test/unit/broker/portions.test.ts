@@ -107,6 +107,12 @@ test("a takeover that has waited in vain drops what is unread, and the connectio
 });
 
 test.each([
+  [
+    "aliases that stand for 2 MB",
+    numbers(2000).map((n) =>
+      publishing(n === 1 ? "x".repeat(1000) : "", "", { qos: 0, properties: { topicAlias: 1 } }),
+    ),
+  ],
   ["SUBSCRIBEs", numbers(300).map((id) => subscribing(["x"], {}, id))],
   ["retained messages", numbers(1100).map(() => publishing("x", "", { qos: 0, retain: true }))],
 ])("a flood of %s leaves turns to others", async (_, flood) => {

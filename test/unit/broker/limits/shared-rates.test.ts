@@ -52,6 +52,7 @@ test("what aliases stand for counts in a share of bytes", async () => {
     await world.advance(400);
     expect(other.take()).toEqual([`puback #${id} 0x10`]);
   }
+  expect(reader.lines.length).toBeLessThan(150);
   await world.advance(25_000);
   expect(reader.lines).toHaveLength(501);
 });
