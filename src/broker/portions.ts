@@ -35,8 +35,11 @@ const sharedBytes = 32 * 1024;
 /** A quarter of a reader's window, in messages and bytes. */
 export const turnMessagesMax = 256;
 export const turnBytesMax = 256 * 1024;
-/** Of one in line, within `sharedBytes`: each share costs writes of its own, of acks and messages. */
-const sharePacketsMin = turnMessagesMax / 2;
+/**
+ * Of one in line, within `sharedBytes`: each share costs writes of its own, of acks and messages.
+ * With more, `yieldTurns` are over before a reader on a busy machine has acked, and it is overrun.
+ */
+const sharePacketsMin = turnMessagesMax / 8;
 /** Some tenths of a second where each message goes by itself; peers give up after 2 s of silence. */
 export const clusterTurnMessagesMax = 4096;
 /** Turns without its progress behind which a reader is slow by itself, or has caught up. */

@@ -113,19 +113,17 @@ test("nor by bursts of tiny messages that each come behind a larger one", async 
   expect([received(reader).length, reader.isClosed]).toEqual([40_000, false]);
 });
 
-test("a window of a hundred small messages is not cut up in the line: its acks are one write", async () => {
+test("a window of thirty messages of 1 KB is not cut up in the line: its acks are one write", async () => {
   const world = await BrokerWorld.start({ isWhole: true });
   const publisher = await world.connect("sensor");
   await flood(world, "t", 40);
   await world.clock.runUntil(() => world.broker.counters.portionsCut > 50);
-  const ids = Array.from({ length: 100 }, (_, n) => n + 1);
-  publisher.publish("own", "x".repeat(100), { id: 101 });
-  await world.clock.runUntil(() => publisher.take().length > 0);
+  const ids = Array.from({ length: 30 }, (_, n) => n + 1);
   const ackedAtMs: number[] = [];
   publisher.onPacket = () => void ackedAtMs.push(world.clock.elapsedMs());
-  publisher.say(...ids.map((id) => publishing("own", "x".repeat(100), { id })));
+  publisher.say(...ids.map((id) => publishing("own", "x".repeat(1000), { id })));
   await world.advance(1000);
-  expect([ackedAtMs.length, new Set(ackedAtMs).size]).toEqual([100, 1]);
+  expect([ackedAtMs.length, new Set(ackedAtMs).size]).toEqual([30, 1]);
 });
 
 test("a CONNECT does not stand in line: it would use up its address's places before a login", async () => {

@@ -215,17 +215,17 @@ const packetsOf = (sizeBytes: number): Buffer => {
   const payload = "x".repeat(sizeBytes - (sizeBytes < 130 ? 7 : 8));
   return Buffer.concat(numbers(1000).map(() => encodePacket(publishing("t", payload), 4)));
 };
-const hundreds = packetsOf(100);
+const middling = packetsOf(400);
 
 test.each([
-  ["tiny packets", [packetsOf(10)], [0, 0], 4096],
-  ["small ones", [hundreds], [0, 0], 12_800],
-  ["large ones", [packetsOf(1000)], [0, 0], 32_768],
-  ["pieces", [hundreds.subarray(0, 5050), hundreds.subarray(5050)], [0, 0], 12_800],
-  ["pieces that cut a header", [hundreds.subarray(0, 5001), hundreds.subarray(5001)], [0, 0], 5001],
-  ["what follows a part", [hundreds.subarray(30)], [100, 30], 12_870],
-  ["what follows a part of a header", [hundreds.subarray(1)], [0, 1], 4096],
-] as const)("a share in a long line holds 128 packets, in bounds: %s", (_, pieces, part, bytes) => {
+  ["small packets", [packetsOf(100)], [0, 0], 4096],
+  ["middling ones", [middling], [0, 0], 12_800],
+  ["large ones", [packetsOf(2000)], [0, 0], 32_768],
+  ["pieces", [middling.subarray(0, 5000), middling.subarray(5000)], [0, 0], 12_800],
+  ["pieces that cut a header", [middling.subarray(0, 4802), middling.subarray(4802)], [0, 0], 4802],
+  ["what follows a part", [middling.subarray(30)], [400, 30], 13_170],
+  ["what follows a part of a header", [middling.subarray(1)], [0, 1], 4096],
+] as const)("a share in a long line holds 32 packets, in bounds: %s", (_, pieces, part, bytes) => {
   const portions = new Portions(new SimClock(), { portionsCut: 0 }, () => 1);
   for (const _ of numbers(20)) portions.wait({ takeTurn: () => undefined });
   expect(portions.allow(pieces, { announcedBytes: part[0], pendingBytes: part[1] })).toBe(bytes);
