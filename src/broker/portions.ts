@@ -37,7 +37,7 @@ export const turnMessagesMax = 256;
 export const turnBytesMax = 256 * 1024;
 /**
  * Of one in line, within `sharedBytes`: each share costs writes of its own, of acks and messages.
- * With more, `yieldTurns` are over before a reader on a busy machine has acked, and it is overrun.
+ * With more, publishers of small messages overrun a reader on a crowded machine.
  */
 const sharePacketsMin = turnMessagesMax / 8;
 /** Some tenths of a second where each message goes by itself; peers give up after 2 s of silence. */
