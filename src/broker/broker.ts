@@ -191,8 +191,10 @@ export class Broker implements ConnectionOwner {
     const turn = new WriteTurn({ clock, pool, total, counters }, peers && (() => peers.flush()));
     const sessions = this.sessions;
     const { counters: queues } = sessions;
-    const caughtUp = () =>
-      (store.catchUpTtvs ?? 0) + queues.memoryQueuesBegun + queues.memoryQueueTaken;
+    const caughtUp = {
+      inStore: () => store.catchUpTtvs ?? 0,
+      inMemory: () => queues.memoryQueuesBegun + queues.memoryQueueTaken,
+    };
     const portions = new Portions(clock, counters, caughtUp, peers && clusterTurnMessagesMax);
     this.#overload = this.#createOverload(settings, components);
     this.#admission = new Admission(settings, counters, this.#overload, clock.elapsedMs());

@@ -34,12 +34,18 @@ const sharedBytes = 32 * 1024;
 /** A quarter of a reader's window, in messages and bytes. */
 export const turnMessagesMax = 256;
 export const turnBytesMax = 256 * 1024;
-/** Of one in line, within `sharedBytes`: each share costs writes of its own, of acks and messages. */
+/**
+ * Of one in line, within `sharedBytes`: each share costs writes of its own, of acks and messages.
+ * Not beside queues in memory: publishers would be fast enough to overrun one that lacks a core.
+ */
 const shareMessagesMin = turnMessagesMax / 2;
 /** Some tenths of a second where each message goes by itself; peers give up after 2 s of silence. */
 export const clusterTurnMessagesMax = 4096;
 /** Turns without its progress behind which a reader is slow by itself, or has caught up. */
 const yieldTurns = 16;
+
+/** Numbers that change when a reader falls behind, or takes something there. */
+type Progress = { inStore(): number; inMemory(): number };
 
 export interface PortionWaiter {
   takeTurn(): void;
@@ -48,20 +54,22 @@ export interface PortionWaiter {
 export class Portions {
   readonly #nextTurn: PlannedTask;
   readonly #counters: Pick<BrokerCounters, "portionsCut">;
-  readonly #progress: () => number;
+  readonly #progress: Progress;
   readonly #longTurnMessagesMax: number | undefined;
   readonly #line = new Queue<PortionWaiter>();
-  #seenProgress = 0;
+  #seenInStore = 0;
+  #seenInMemory = 0;
   #turnsLeft = 0;
+  /** Those of them that are for queues in memory. */
+  #queueTurnsLeft = 0;
   /** Read in this turn, if it is a short one or may become one. */
   #messages = 0;
   #bytes = 0;
 
-  /** `progress`: a number that changes when a reader falls behind, or takes something there. */
   constructor(
     clock: Clock,
     counters: Pick<BrokerCounters, "portionsCut">,
-    progress: () => number,
+    progress: Progress,
     longTurnMessagesMax?: number,
   ) {
     this.#nextTurn = new PlannedTask(clock, () => this.#beginTurn());
@@ -72,9 +80,12 @@ export class Portions {
 
   /** Readers are catching up, or this turn has read all that a long one may. */
   get isShort(): boolean {
-    const progress = this.#progress();
-    if (progress !== this.#seenProgress) this.#turnsLeft = yieldTurns;
-    this.#seenProgress = progress;
+    const inStore = this.#progress.inStore();
+    const inMemory = this.#progress.inMemory();
+    if (inMemory !== this.#seenInMemory) this.#turnsLeft = this.#queueTurnsLeft = yieldTurns;
+    else if (inStore !== this.#seenInStore) this.#turnsLeft = yieldTurns;
+    this.#seenInStore = inStore;
+    this.#seenInMemory = inMemory;
     return this.#turnsLeft > 0;
   }
 
@@ -96,7 +107,7 @@ export class Portions {
     this.#nextTurn.plan();
     const shareBytes = Math.max(
       portionBytesMin,
-      Math.min(sharedBytes, shareMessagesMin * messageBytes),
+      this.#queueTurnsLeft > 0 ? 0 : Math.min(sharedBytes, shareMessagesMin * messageBytes),
       Math.floor(sharedBytes / (this.#line.size + 1)),
     );
     const allowedBytes = this.#isFull() ? 0 : Math.min(sentBytes, shareBytes);
@@ -129,6 +140,7 @@ export class Portions {
     this.#messages = 0;
     this.#bytes = 0;
     if (this.#turnsLeft > 0) this.#turnsLeft--;
+    if (this.#queueTurnsLeft > 0) this.#queueTurnsLeft--;
     for (let left = this.#line.size; left > 0 && !this.#isFull(); left--) {
       this.#line.shift()?.takeTurn();
     }

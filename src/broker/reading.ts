@@ -146,7 +146,7 @@ export class Reading
 
   spendAliased(sizeBytes: number): void {
     this.#aliasedBytes += sizeBytes;
-    this.#cost += sizeBytes;
+    this.#cost += this.#owner.accepted?.isBlocked ? costs.max : sizeBytes;
   }
 
   /** The time, from which on it is charged. */

@@ -96,20 +96,50 @@ test("nor where a burst of its own has once put it in the line: its acks get it 
   expect([received(reader).length, reader.isClosed]).toEqual([count, false]);
 });
 
-test("a window of a hundred small messages is not cut up in the line: its acks are one write", async () => {
-  const world = await BrokerWorld.start({ isWhole: true });
-  const publisher = await world.connect("sensor");
-  await flood(world, "t", 40);
-  await world.clock.runUntil(() => world.broker.counters.portionsCut > 50);
-  const ids = Array.from({ length: 100 }, (_, n) => n + 1);
-  publisher.publish("own", "x".repeat(100), { id: 101 });
-  await world.clock.runUntil(() => publisher.take().length > 0);
-  const ackedAtMs: number[] = [];
-  publisher.onPacket = () => void ackedAtMs.push(world.clock.elapsedMs());
-  publisher.say(...ids.map((id) => publishing("own", "x".repeat(100), { id })));
+test("nor by bursts of tiny messages that each come behind a larger one", async () => {
+  const world = await BrokerWorld.start({ isWhole: true, sessions: { memoryQueueMax: 8000 } });
+  const reader = await world.connect("reader");
+  reader.subscribe("t").autoAck = true;
+  const publishers: RawMqtt[] = [];
+  while (publishers.length < 20) publishers.push(await world.connect(`p${publishers.length}`));
+  for (const publisher of publishers) publisher.publish("own", "x".repeat(300));
+  await world.advance();
+  vi.spyOn(SimProcessClock.prototype, "soon").mockImplementation(
+    (task) => void world.clock.schedule(1, task),
+  );
+  const burst = Array.from({ length: 2000 }, (_, n) => publishing("t", "x", { id: n + 1 }));
+  for (const publisher of publishers) publisher.say(...burst);
   await world.advance(1000);
-  expect([ackedAtMs.length, new Set(ackedAtMs).size]).toEqual([100, 1]);
+  expect([received(reader).length, reader.isClosed]).toEqual([40_000, false]);
 });
+
+test.each([
+  ["the store", { catchUp: 1, queues: 0 }, 1],
+  ["memory", { catchUp: 0, queues: 1 }, 3],
+])(
+  "beside readers behind in %s, a window of small messages is acked in so many turns",
+  async (_, steps, turnCount) => {
+    const world = await BrokerWorld.start({ isWhole: true });
+    const publisher = await world.connect("sensor");
+    publisher.publish("own", "x".repeat(100), { id: 101 });
+    await world.advance();
+    let progress = 0;
+    const queues = world.broker.sessions.counters;
+    vi.spyOn(world.store, "catchUpTtvs", "get").mockImplementation(() => {
+      Object.assign(queues, { memoryQueueTaken: queues.memoryQueueTaken + steps.queues });
+      progress += steps.catchUp;
+      return progress;
+    });
+    await flood(world, "nothing", 40);
+    await world.clock.runUntil(() => world.broker.counters.portionsCut > 50);
+    const ids = Array.from({ length: 100 }, (_, n) => n + 1);
+    const ackedAtMs: number[] = [];
+    publisher.onPacket = () => void ackedAtMs.push(world.clock.elapsedMs());
+    publisher.say(...ids.map((id) => publishing("own", "x".repeat(100), { id })));
+    await world.advance(1000);
+    expect([ackedAtMs.length, new Set(ackedAtMs).size]).toEqual([100, turnCount]);
+  },
+);
 
 test("a CONNECT does not stand in line: it would use up its address's places before a login", async () => {
   const world = await BrokerWorld.start({ isWhole: true });

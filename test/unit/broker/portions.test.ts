@@ -19,6 +19,8 @@ const aliased = numbers(40).map((id) =>
   publishing(id === 1 ? "t".repeat(60_000) : "", `${id}`, { id, properties: { topicAlias: 1 } }),
 );
 
+const inStore = (progress: () => number) => ({ inStore: progress, inMemory: () => 0 });
+
 /** A store that takes nothing, and a transport that hands on what it has, paused or not. */
 async function start() {
   const world = await BrokerWorld.start({ isWhole: true, mqtt: { aliasedTopicBytesMax: 65_535 } });
@@ -103,6 +105,12 @@ test("a takeover that has waited in vain drops what is unread, and the connectio
 });
 
 test.each([
+  [
+    "aliases that stand for 2 MB",
+    numbers(2000).map((n) =>
+      publishing(n === 1 ? "x".repeat(1000) : "", "", { qos: 0, properties: { topicAlias: 1 } }),
+    ),
+  ],
   ["SUBSCRIBEs", numbers(300).map((id) => subscribing(["x"], {}, id))],
   ["retained messages", numbers(1100).map(() => publishing("x", "", { qos: 0, retain: true }))],
 ])("a flood of %s leaves turns to others", async (_, flood) => {
@@ -147,7 +155,11 @@ test("and runs of one topic that take long to deliver", async () => {
 test("while readers catch up a turn reads little; one that takes nothing costs nothing", async () => {
   const clock = new SimClock();
   let progress = 0;
-  const portions = new Portions(clock, { portionsCut: 0 }, () => progress);
+  const portions = new Portions(
+    clock,
+    { portionsCut: 0 },
+    inStore(() => progress),
+  );
   const turnKib = async (clients: number): Promise<number> => {
     const allowed = numbers(clients).map(() => portions.allow(1024 * 1024) / 1024);
     await clock.advance(1);
@@ -163,7 +175,11 @@ test("while readers catch up a turn reads little; one that takes nothing costs n
 test("those in line go on in their order, a turn's messages at a time, and before newcomers", () => {
   const turns: Array<() => void> = [];
   const clock = Object.assign(new SimClock(), { soon: (task: () => void) => turns.push(task) });
-  const portions = new Portions(clock, { portionsCut: 0 }, () => 1);
+  const portions = new Portions(
+    clock,
+    { portionsCut: 0 },
+    inStore(() => 1),
+  );
   const read: number[] = [];
   const say = (client: number): void => {
     const waiter = { takeTurn: () => say(client) };
@@ -206,9 +222,28 @@ test.each([
   [100, 12.5],
   [1000, 32],
 ])("in a long line messages of %i bytes get a share of %d KiB", (messageBytes, shareKib) => {
-  const portions = new Portions(new SimClock(), { portionsCut: 0 }, () => 1);
+  const portions = new Portions(
+    new SimClock(),
+    { portionsCut: 0 },
+    inStore(() => 1),
+  );
   for (const _ of numbers(20)) portions.wait({ takeTurn: () => undefined });
   expect(portions.allow(1024 * 1024, messageBytes) / 1024).toBe(shareKib);
+});
+
+test("for sixteen turns behind the progress of a queue in memory a share is 4 KiB", () => {
+  const turns: Array<() => void> = [];
+  const clock = Object.assign(new SimClock(), { soon: (task: () => void) => turns.push(task) });
+  let taken = 0;
+  const progress = { inStore: () => ++taken, inMemory: () => 1 };
+  const portions = new Portions(clock, { portionsCut: 0 }, progress);
+  const sharesKib = numbers(17).map(() => {
+    for (const _ of numbers(20)) portions.wait({ takeTurn: () => undefined });
+    const shareKib = portions.allow(1024 * 1024, 1000) / 1024;
+    turns.shift()?.();
+    return shareKib;
+  });
+  expect(sharesKib).toEqual([...numbers(16).map(() => 4), 32]);
 });
 
 test("the keep alive stands still while a large message is read in portions", async () => {
@@ -231,7 +266,12 @@ test("the keep alive stands still while a large message is read in portions", as
 test("a long turn with a bound reads up to it, and the next ones as much of the line, in order", () => {
   const turns: Array<() => void> = [];
   const clock = Object.assign(new SimClock(), { soon: (task: () => void) => turns.push(task) });
-  const portions = new Portions(clock, { portionsCut: 0 }, () => 0, 3000);
+  const portions = new Portions(
+    clock,
+    { portionsCut: 0 },
+    inStore(() => 0),
+    3000,
+  );
   const read: number[] = [];
   const say = (client: number): void => {
     if (portions.allow(50_000) < 50_000) return portions.wait({ takeTurn: () => say(client) });
