@@ -36,15 +36,17 @@ export const turnMessagesMax = 256;
 export const turnBytesMax = 256 * 1024;
 /**
  * Of one in line, within `sharedBytes`: each share costs writes of its own, of acks and messages.
- * Not beside queues in memory: publishers would be fast enough to overrun one that lacks a core.
+ * Not in tight turns: publishers would be fast enough to overrun a reader that lacks a core.
  */
 const shareMessagesMin = turnMessagesMax / 2;
+/** Readers of the store that take fewer at a time wait for their own small windows. */
+const tightMessagesMin = 64;
 /** Some tenths of a second where each message goes by itself; peers give up after 2 s of silence. */
 export const clusterTurnMessagesMax = 4096;
 /** Turns without its progress behind which a reader is slow by itself, or has caught up. */
 const yieldTurns = 16;
 
-/** Numbers that change when a reader falls behind, or takes something there. */
+/** Messages that readers have taken where they are behind; in memory also queues that began. */
 type Progress = { inStore(): number; inMemory(): number };
 
 export interface PortionWaiter {
@@ -60,8 +62,8 @@ export class Portions {
   #seenInStore = 0;
   #seenInMemory = 0;
   #turnsLeft = 0;
-  /** Those of them that are for queues in memory. */
-  #queueTurnsLeft = 0;
+  /** Those of them that are for a queue in memory, or for readers that take much. */
+  #tightTurnsLeft = 0;
   /** Read in this turn, if it is a short one or may become one. */
   #messages = 0;
   #bytes = 0;
@@ -82,8 +84,10 @@ export class Portions {
   get isShort(): boolean {
     const inStore = this.#progress.inStore();
     const inMemory = this.#progress.inMemory();
-    if (inMemory !== this.#seenInMemory) this.#turnsLeft = this.#queueTurnsLeft = yieldTurns;
-    else if (inStore !== this.#seenInStore) this.#turnsLeft = yieldTurns;
+    const taken = inStore - this.#seenInStore;
+    const isTight = inMemory !== this.#seenInMemory || taken >= tightMessagesMin;
+    if (isTight) this.#tightTurnsLeft = yieldTurns;
+    if (isTight || taken !== 0) this.#turnsLeft = yieldTurns;
     this.#seenInStore = inStore;
     this.#seenInMemory = inMemory;
     return this.#turnsLeft > 0;
@@ -107,7 +111,7 @@ export class Portions {
     this.#nextTurn.plan();
     const shareBytes = Math.max(
       portionBytesMin,
-      this.#queueTurnsLeft > 0 ? 0 : Math.min(sharedBytes, shareMessagesMin * messageBytes),
+      this.#tightTurnsLeft > 0 ? 0 : Math.min(sharedBytes, shareMessagesMin * messageBytes),
       Math.floor(sharedBytes / (this.#line.size + 1)),
     );
     const allowedBytes = this.#isFull() ? 0 : Math.min(sentBytes, shareBytes);
@@ -140,7 +144,7 @@ export class Portions {
     this.#messages = 0;
     this.#bytes = 0;
     if (this.#turnsLeft > 0) this.#turnsLeft--;
-    if (this.#queueTurnsLeft > 0) this.#queueTurnsLeft--;
+    if (this.#tightTurnsLeft > 0) this.#tightTurnsLeft--;
     for (let left = this.#line.size; left > 0 && !this.#isFull(); left--) {
       this.#line.shift()?.takeTurn();
     }

@@ -114,7 +114,8 @@ test("nor by bursts of tiny messages that each come behind a larger one", async 
 });
 
 test.each([
-  ["the store", { catchUp: 1, queues: 0 }, 1],
+  ["the store that take little", { catchUp: 63, queues: 0 }, 1],
+  ["the store that take much", { catchUp: 64, queues: 0 }, 3],
   ["memory", { catchUp: 0, queues: 1 }, 3],
 ])(
   "beside readers behind in %s, a window of small messages is acked in so many turns",
