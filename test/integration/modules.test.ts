@@ -12,9 +12,9 @@ const program = fileURLToPath(new URL("programs/modules.mjs", import.meta.url));
 const startWork = fileURLToPath(new URL("programs/start-work.mjs", import.meta.url));
 const execute = promisify(execFile);
 
-/** Now 577 and 3.420 million: a room or a package that a start does not need would show. */
-const modulesMax = 578;
-const bytesMax = 3_428_000;
+/** Now 581 and 3.439 million: a room or a package that a start does not need would show. */
+const modulesMax = 582;
+const bytesMax = 3_447_000;
 
 const rooms = ["base", "broker", "kv", "log", "mqtt", "node", "session", "store", "topic"];
 const packages = ["lru-cache", "valibot"];

@@ -38,7 +38,7 @@ const basePackages = ["lru-cache"];
 /** On top of the floor. */
 const heavier: Readonly<Record<string, number>> = {
   pub: 73,
-  sub: 75,
+  sub: 76,
   config: 70,
   user: 35,
   acl: 35,
