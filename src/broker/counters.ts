@@ -94,7 +94,10 @@ export function createBrokerCounters() {
     routedDropped: "messages at QoS 1 and 2 not sent to a node for which far too much waited",
     routedLost:
       "messages that clients of a node which was not reached may have missed: an upper bound",
-    routedLate: "messages for a shared group whose last member here had left",
+    routedLate:
+      "messages for a shared group whose last member here had left, and that went no further",
+    routedOn:
+      "messages passed on to another node, since the last member of their group here had left",
     routesCrowded: "times that publishers were not read because too much waited for a node",
     bytesReceived: "bytes read from clients",
     bytesSent: "bytes handed to the network for clients",

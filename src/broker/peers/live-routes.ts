@@ -4,8 +4,9 @@
 //
 // Keeps: messages of a publisher reach another node in the order of their fan-out here; what came from
 // another node goes to clients of this one only; a shared group that has members on several nodes
-// gets one copy, at one of them. A node that is lost stays in the trie as `isAway` until it has told
-// all anew: nothing is sent to it, and what it would have got is counted.
+// gets one copy, at one of them, which passes it on when its last member has left. A node that is lost
+// stays in the trie as `isAway` until it has told all anew: nothing is sent to it, and what it would
+// have got is counted.
 
 import { type Cancel, PlannedTask } from "../../base/index.ts";
 import {
@@ -56,6 +57,7 @@ export class LiveRoutes implements LivePeers {
     set: (target, subscription) => this.#set(target, subscription),
     remove: (target, filter) => this.#remove(target, filter),
     removeAll: (target) => this.#removeAll(target),
+    passOn: (group, message) => this.#passOn(group, message, false),
     settled: () => this.settled(),
     retainedArrived: (timeoutMs) => this.#retainedArrived(timeoutMs),
   };
@@ -275,9 +277,13 @@ export class LiveRoutes implements LivePeers {
     }
     for (const name of groups) {
       const group = this.#groups.get(name);
-      // Its last member here has left meanwhile.
-      if (group?.local === undefined) counters.routedLate++;
-      else group.local.deliver(message, [group.subscription], isStored);
+      if (group?.local !== undefined) {
+        group.local.deliver(message, [group.subscription], isStored);
+        continue;
+      }
+      // Its last member here has left. A group that has ended since may have dealt what is stored.
+      const mayGoOn = !isStored || message.qos === 1;
+      if (!mayGoOn || !this.#passOn(name, message, isStored)) counters.routedLate++;
     }
   }
 
@@ -298,6 +304,15 @@ export class LiveRoutes implements LivePeers {
   }
 
   // -------------------------------------------------------------- shared groups
+
+  /** It does not go round for long: each node that passes it on tells that it has no member. */
+  #passOn(name: string, message: Ttv, isStored: boolean): boolean {
+    const group = this.#groups.get(name);
+    if (group === undefined || group.local !== undefined || group.peers.length === 0) return false;
+    group.deliver(message, [group.subscription], isStored);
+    this.#parts.counters.routedOn++;
+    return true;
+  }
 
   #group(name: string, subscription: Subscription): RoutedGroup {
     const known = this.#groups.get(name);

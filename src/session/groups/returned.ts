@@ -119,9 +119,14 @@ export class Returned {
     this.#bodies.set(assignment, message);
   }
 
-  /** Nobody is connected any more: what is not stored goes with the last who might have taken it. */
-  dropLive(): void {
-    while (this.hasLive) this.#dropOldest();
+  /** Nobody is connected here any more: `passOn` for all that is not stored. */
+  passOnLive(): void {
+    for (let next = this.#takeLive(); next; next = this.#takeLive()) this.passOn(next.message);
+  }
+
+  /** To members at other nodes. Without any it goes with the last who might have taken it. */
+  passOn(message: Ttv): void {
+    if (this.#context.live.passOn?.(this.#group, message) !== true) this.#countDropped();
   }
 
   /** They are read again in their turn. */
@@ -138,6 +143,10 @@ export class Returned {
 
   #dropOldest(): void {
     this.#takeLive();
+    this.#countDropped();
+  }
+
+  #countDropped(): void {
     this.#context.counters.groupMessagesDropped++;
     this.#host.dropped?.();
   }
