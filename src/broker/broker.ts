@@ -433,7 +433,8 @@ export class Broker implements ConnectionOwner {
 
   async #close(): Promise<void> {
     const { clock } = this.#components;
-    const { lingerMs } = this.#settings;
+    const { lingerMs, closeDeliveryMs } = this.#settings;
+    const { routedOn } = this.counters;
     this.#overload.stop();
     this.#sys.stop();
     const tellNoMore = this.#tellWhatIsLeft();
@@ -447,6 +448,8 @@ export class Broker implements ConnectionOwner {
     // A CONNECT that was refused may still get its session, which has to be closed with the others.
     await Promise.race([Promise.all([path.idle(), openings.idle()]), sleep(clock, lingerMs)]);
     await this.#closeSessions();
+    // What shared groups have passed on would end with the links.
+    if (this.counters.routedOn > routedOn) await this.#peers?.arrived(closeDeliveryMs);
     this.#peers?.close();
     this.#parts.turn.stop();
     this.#parts.rounds.stop();

@@ -116,8 +116,11 @@ export interface LiveSubscriptions {
   set(target: LiveTarget, subscription: Subscription): void;
   remove(target: LiveTarget, filter: string): void;
   removeAll(target: LiveTarget): void;
-  /** On a cluster, of a group without members here: false where no node that is reached has one. */
-  passOn?(group: string, message: Ttv): boolean;
+  /**
+   * On a cluster, of a group without members here: false where no node that is reached has one, or
+   * none had for a while: that group has ended.
+   */
+  passOn?(group: LiveTarget, message: Ttv): boolean;
   /** On a cluster: resolves when every node that is reached knows what was set so far. */
   settled?(): Promise<void> | undefined;
   /**

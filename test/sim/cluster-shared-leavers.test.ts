@@ -26,7 +26,7 @@ async function start(seed: string) {
     texts.map((text, at) => publishPacket("t", text, qos, { packetId: at + 1 }));
   const counted = (name: "routedOn" | "routedLate"): number =>
     cluster.machines.reduce((sum, { parts }) => sum + parts!.broker!.counters[name], 0);
-  return { clock: cluster.clock, far, writer, stays, leaves, packetsAt, counted };
+  return { clock: cluster.clock, near, far, writer, stays, leaves, packetsAt, counted };
 }
 
 test.each([
@@ -68,4 +68,42 @@ test("where all leave at once nothing goes round, and all that is lost is counte
   await clock.advance(1000);
   expect(counted("routedLate") + sessionsAt(far).counters.groupMessagesDropped).toBe(20);
   expect(counted("routedOn")).toBeLessThanOrEqual(40);
+});
+
+test("what has expired meanwhile is counted, and not sent at QoS 0 either", async () => {
+  const { clock, near, writer, stays, leaves, packetsAt } = await start("expired");
+  await stays.ask(subscribePacket(group, 0), "suback");
+  writer.say(...packetsAt(1).map((packet) => ({ ...packet, properties: { messageExpiryS: 2 } })));
+  await clock.advance(10_000);
+  leaves.say(goodbye);
+  await clock.advance(1000);
+  expect(stays.payloads("t")).toHaveLength(20);
+  expect(sessionsAt(near).counters.expiredDropped).toBe(20);
+});
+
+test("what comes back to a group that has ended reaches no later group of its name", async () => {
+  const { clock, near, far, writer, stays, leaves, packetsAt } = await start("ended");
+  writer.say(...packetsAt(1));
+  await clock.advance(1000);
+  stays.say(goodbye);
+  await clock.advance(1000);
+  leaves.say(unsubscribe);
+  await clock.advance(10_000);
+  const later = await join(near, "later");
+  leaves.say(goodbye);
+  await clock.advance(1000);
+  expect(later.payloads("t")).toEqual([]);
+  expect(sessionsAt(far).counters.groupMessagesDropped).toBe(20);
+});
+
+test.each([400, 1000])("a node that stops waits for what it passes on (of %i)", async (count) => {
+  const { clock, far, writer, stays } = await start("stop");
+  for (let packetId = 1; packetId <= count; packetId++) {
+    writer.say(publishPacket("t", `${packetId}`.padEnd(30_000), 1, { packetId }));
+    await clock.advance(2);
+  }
+  await clock.advance(1000);
+  await far.stop();
+  await clock.advance(5000);
+  expect(stays.payloads("t").length).toBe(count);
 });

@@ -8,7 +8,7 @@
 // stays in the trie as `isAway` until it has told all anew: nothing is sent to it, and what it would
 // have got is counted.
 
-import { type Cancel, PlannedTask } from "../../base/index.ts";
+import { type Cancel, PlannedTask, settlesWithin } from "../../base/index.ts";
 import {
   decodeContextDefault,
   type KnownTopic,
@@ -57,7 +57,9 @@ export class LiveRoutes implements LivePeers {
     set: (target, subscription) => this.#set(target, subscription),
     remove: (target, filter) => this.#remove(target, filter),
     removeAll: (target) => this.#removeAll(target),
-    passOn: (group, message) => this.#passOn(group, message, false),
+    passOn: (target, message) =>
+      this.#groups.get(target.clientId)?.formerLocals.has(target) === true &&
+      this.#passOn(target.clientId, message, false),
     settled: () => this.settled(),
     retainedArrived: (timeoutMs) => this.#retainedArrived(timeoutMs),
   };
@@ -123,6 +125,15 @@ export class LiveRoutes implements LivePeers {
     for (const { outbox } of this.#peers.values()) if (!outbox.isEmpty) outbox.flush();
   }
 
+  async arrived(timeoutMs: number): Promise<void> {
+    const arrivals = [...this.#peers].map(async ([node, { outbox }]) => {
+      await outbox.sent();
+      // Words keep their order, so any answer will do.
+      await this.#words.ask(node, retainedWord, heard, timeoutMs);
+    });
+    await settlesWithin(this.#parts.clock, timeoutMs, Promise.allSettled(arrivals));
+  }
+
   close(): void {
     this.#forget();
     for (const node of [...this.#peers.keys()]) {
@@ -161,6 +172,7 @@ export class LiveRoutes implements LivePeers {
     if (group?.local !== target) return;
     this.#countGroup(group, -1);
     group.local = undefined;
+    group.formerLocals.add(target);
     this.#endGroup(group);
   }
 
@@ -412,6 +424,8 @@ class RoutedGroup implements LiveTarget {
   readonly takes = "dealt";
   readonly subscription: Subscription;
   local: LiveTarget | undefined;
+  /** Any other has messages of an earlier group of this name. */
+  readonly formerLocals = new WeakSet<LiveTarget>();
   peers: PeerTarget[] = [];
   /** They get no turn; where nobody else is left, a message counts as lost for the first. */
   away: PeerTarget[] = [];

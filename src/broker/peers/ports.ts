@@ -45,5 +45,7 @@ export interface LivePeers {
   flush(): void;
   /** Resolves when every node that is reached knows what is subscribed now; undefined: they do. */
   settled(): Promise<void> | undefined;
+  /** Resolves when the other nodes have what was sent so far, or after that time. */
+  arrived(timeoutMs: number): Promise<void>;
   close(): void;
 }

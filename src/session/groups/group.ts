@@ -257,7 +257,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
     // What waited for this one is for the others now, or for nobody.
     if (this.#connected.size > 0) return void this.freed();
     this.#context.live.removeAll(this);
-    this.#returned.passOnLive();
+    this.#returned.passOnLive(this);
     this.#returned.dropBodies();
     this.#endIfOver();
     // It rests behind this turn: a member may leave in the middle of an offer.
@@ -444,7 +444,7 @@ export class SharedGroup implements LiveTarget, MemberGroup, GroupHost, CopyOwne
 
   copyReturned(message: Ttv | undefined, sent: boolean): void {
     if (message === undefined) return this.dropped();
-    if (this.#connected.size === 0) return this.#returned.passOn(message);
+    if (this.#connected.size === 0) return this.#returned.passOn(this, message);
     this.#context.counters.groupMessagesReturned++;
     this.#returned.addLive(message, sent);
     this.ready();

@@ -7,6 +7,7 @@
 
 import { type Cancel, Queue } from "../../base/index.ts";
 import type { Ttv } from "../../store/index.ts";
+import type { LiveTarget } from "../api.ts";
 import type { SessionContext } from "../context.ts";
 import { QueueAccount } from "../core/memory-queues.ts";
 import type { Assignment } from "./assignments.ts";
@@ -120,13 +121,15 @@ export class Returned {
   }
 
   /** Nobody is connected here any more: `passOn` for all that is not stored. */
-  passOnLive(): void {
-    for (let next = this.#takeLive(); next; next = this.#takeLive()) this.passOn(next.message);
+  passOnLive(group: LiveTarget): void {
+    for (let next = this.#takeLive(); next; next = this.#takeLive()) {
+      this.passOn(group, next.message);
+    }
   }
 
   /** To members at other nodes. Without any it goes with the last who might have taken it. */
-  passOn(message: Ttv): void {
-    if (this.#context.live.passOn?.(this.#group, message) !== true) this.#countDropped();
+  passOn(group: LiveTarget, message: Ttv): void {
+    if (this.#context.live.passOn?.(group, message) !== true) this.#countDropped();
   }
 
   /** They are read again in their turn. */
